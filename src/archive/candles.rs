@@ -3,11 +3,12 @@
 //! A candle that late trades change is written again with a higher `revision`. Readers use the highest revision.
 
 use crate::file::{
-    self, ColumnType, Columns, FileError, Layout, RowGroupWriter, decimal, put_column, text,
+    self, ColumnType, Columns, FileError, Layout, RowGroupWriter, put_decimals, put_longs,
+    put_texts,
 };
 use crate::merge::{self, Column};
 use cryptorun_core::types::symbol::Symbol;
-use parquet::data_type::{BoolType, ByteArrayType, FixedLenByteArrayType, Int32Type, Int64Type};
+use parquet::data_type::{BoolType, Int32Type};
 use parquet::file::reader::ChunkReader;
 use std::borrow::Cow;
 
@@ -75,28 +76,27 @@ impl TableCandle {
 /// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[TableCandle]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
-        put_column::<ByteArrayType, _>(group, rows, |it| text(&it.venue))?;
-        put_column::<ByteArrayType, _>(group, rows, |it| text(it.symbol.as_str()))?;
-        put_column::<Int64Type, _>(group, rows, |it| it.open_us.cast_signed())?;
-        put_value_columns(group, rows, |it| it)
+        put_texts(group, rows.iter().map(|it| &*it.venue))?;
+        put_texts(group, rows.iter().map(|it| it.symbol.as_str()))?;
+        put_longs(group, rows.iter().map(|it| it.open_us))?;
+        put_value_columns(group, rows.iter())
     })
 }
 
 /// Writes the columns of [`VALUE_COLUMNS`].
-pub(crate) fn put_value_columns<R>(
+pub(crate) fn put_value_columns<'a>(
     group: &mut RowGroupWriter<'_>,
-    rows: &[R],
-    of: impl Fn(&R) -> &TableCandle,
+    rows: impl Iterator<Item = &'a TableCandle> + Clone,
 ) -> Result<(), FileError> {
-    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).open))?;
-    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).high))?;
-    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).low))?;
-    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).close))?;
-    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).volume))?;
-    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).quote_volume))?;
-    put_column::<Int64Type, _>(group, rows, |it| of(it).trades.cast_signed())?;
-    put_column::<BoolType, _>(group, rows, |it| of(it).complete)?;
-    put_column::<Int32Type, _>(group, rows, |it| of(it).revision.cast_signed())
+    put_decimals(group, rows.clone().map(|it| it.open))?;
+    put_decimals(group, rows.clone().map(|it| it.high))?;
+    put_decimals(group, rows.clone().map(|it| it.low))?;
+    put_decimals(group, rows.clone().map(|it| it.close))?;
+    put_decimals(group, rows.clone().map(|it| it.volume))?;
+    put_decimals(group, rows.clone().map(|it| it.quote_volume))?;
+    put_longs(group, rows.clone().map(|it| it.trades))?;
+    file::put_values::<BoolType>(group, rows.clone().map(|it| it.complete).collect(), None)?;
+    file::put_values::<Int32Type>(group, rows.map(|it| it.revision.cast_signed()).collect(), None)
 }
 
 /// Calls `visit` for every row of these files, ordered by source, time and revision.

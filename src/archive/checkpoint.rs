@@ -90,14 +90,12 @@ pub fn write(
     let mut group = file.next_row_group()?;
     let rows = HEADER_ROWS + files.len() + removed.len();
 
-    let protocol = |row: usize| (row == 0).then_some(());
-    put_column::<Int32Type>(&mut group, rows, |row| protocol(row).map(|()| vec![READER_VERSION]))?;
-    put_column::<Int32Type>(&mut group, rows, |row| protocol(row).map(|()| vec![WRITER_VERSION]))?;
+    put_column::<Int32Type>(&mut group, rows, |row| (row == 0).then(|| vec![READER_VERSION]))?;
+    put_column::<Int32Type>(&mut group, rows, |row| (row == 0).then(|| vec![WRITER_VERSION]))?;
     put_column::<ByteArrayType>(&mut group, rows, |row| {
-        protocol(row).map(|()| texts(WRITER_FEATURES))
+        (row == 0).then(|| texts(WRITER_FEATURES))
     })?;
 
-    let metadata = |row: usize| (row == 1).then_some(());
     let configuration = settings.configuration();
     let keys = configuration.iter().map(|(key, _)| *key);
     let values = configuration.iter().map(|(_, value)| value.as_str());
@@ -113,31 +111,26 @@ pub fn write(
         texts(keys),
         texts(values),
     ] {
-        put_column::<ByteArrayType>(&mut group, rows, |row| metadata(row).map(|()| one.clone()))?;
+        put_column::<ByteArrayType>(&mut group, rows, |row| (row == 1).then(|| one.clone()))?;
     }
     let created = settings.created.0.cast_signed();
-    put_column::<Int64Type>(&mut group, rows, |row| metadata(row).map(|()| vec![created]))?;
+    put_column::<Int64Type>(&mut group, rows, |row| (row == 1).then(|| vec![created]))?;
 
     let add = |row: usize| row.checked_sub(HEADER_ROWS).and_then(|row| files.get(row));
     let of = |text: &str| texts([text]);
+    let long = |value: u64| vec![value.cast_signed()];
     put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.path())))?;
     put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|_| of(PARTITIONED_BY)))?;
     put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.date)))?;
-    put_column::<Int64Type>(&mut group, rows, |row| {
-        add(row).map(|(it, _)| vec![it.bytes.cast_signed()])
-    })?;
-    put_column::<Int64Type>(&mut group, rows, |row| {
-        add(row).map(|(_, at)| vec![at.0.cast_signed()])
-    })?;
+    put_column::<Int64Type>(&mut group, rows, |row| add(row).map(|(it, _)| long(it.bytes)))?;
+    put_column::<Int64Type>(&mut group, rows, |row| add(row).map(|(_, at)| long(at.0)))?;
     put_column::<BoolType>(&mut group, rows, |row| add(row).map(|_| vec![false]))?;
     put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.stats())))?;
 
     let remove =
         |row: usize| row.checked_sub(HEADER_ROWS + files.len()).and_then(|row| removed.get(row));
     put_column::<ByteArrayType>(&mut group, rows, |row| remove(row).map(|(it, _)| of(&it.path())))?;
-    put_column::<Int64Type>(&mut group, rows, |row| {
-        remove(row).map(|(_, at)| vec![at.0.cast_signed()])
-    })?;
+    put_column::<Int64Type>(&mut group, rows, |row| remove(row).map(|(_, at)| long(at.0)))?;
     put_column::<BoolType>(&mut group, rows, |row| remove(row).map(|_| vec![false]))?;
     group.close()?;
     Ok(file.into_inner()?)
@@ -267,9 +260,8 @@ mod tests {
         assert_eq!(rows.len(), HEADER_ROWS + files.len() + 1, "one row is the removed file");
         let text = |row: usize| rows[row].to_string();
         assert!(text(0).contains("\"cryptorun\"") && text(0).contains("add: null"), "{}", text(0));
-        let metadata_contains = |part: &str| text(1).contains(part);
         assert!(
-            metadata_contains("interval 60 seconds") && metadata_contains("a schema"),
+            text(1).contains("interval 60 seconds") && text(1).contains("a schema"),
             "{}",
             text(1)
         );

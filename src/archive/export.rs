@@ -80,13 +80,8 @@ impl<R: ExportRow> Encoder<R> {
                 (Target::Parquet(Box::new(parquet::Writer::new::<R>(header)?)), String::new())
             }
         };
-        Ok(Self {
-            target,
-            pending: pending.into(),
-            has_rows: false,
-            times: Default::default(),
-            row: PhantomData,
-        })
+        let (pending, times) = (pending.into(), text::TimeWriter::default());
+        Ok(Self { target, pending, has_rows: false, times, row: PhantomData })
     }
 
     /// Encodes the next chunk of rows.

@@ -74,7 +74,7 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
         };
         reasons.record(name, references[n].map(change))
     };
-    let row = FactorRow {
+    let mut row = FactorRow {
         venue: latest.candle.venue.to_string(),
         symbol: latest.candle.symbol.to_string(),
         as_of: WallTime(input.as_of_us / 1000),
@@ -101,29 +101,17 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let vwap =
         |day: &[Bar]| (ratio(sum(day, |it| it.quote_volume), sum(day, |it| it.volume)), worst(day));
     let relative_volume = |bars: &[Bar]| {
-        (
-            ratio(
-                bars[DAY_HOURS].volume,
-                sum(&bars[..DAY_HOURS], |it| it.volume) / DAY_HOURS as f64,
-            ),
-            worst(bars),
-        )
+        let mean = sum(&bars[..DAY_HOURS], |it| it.volume) / DAY_HOURS as f64;
+        (ratio(bars[DAY_HOURS].volume, mean), worst(bars))
     };
-    let row = FactorRow {
-        rsi: reasons.record("rsi", rsi.map(|rsi| (rsi, all))),
-        atr: reasons.record("atr", atr.map(|atr| (Some(atr), all))),
-        vwap: reasons.record("vwap", last(DAY_HOURS).map(vwap)),
-        relative_volume: reasons
-            .record("relative_volume", last(DAY_HOURS + 1).map(relative_volume)),
-        ..row
-    };
+    row.rsi = reasons.record("rsi", rsi.map(|rsi| (rsi, all)));
+    row.atr = reasons.record("atr", atr.map(|atr| (Some(atr), all)));
+    row.vwap = reasons.record("vwap", last(DAY_HOURS).map(vwap));
+    row.relative_volume =
+        reasons.record("relative_volume", last(DAY_HOURS + 1).map(relative_volume));
     let doubt = reasons.doubts.last_key_value().map(|(doubt, _)| *doubt);
-    Some(FactorRow {
-        complete: doubt.is_none(),
-        quality: Some(Quality::of(doubt)),
-        reason: reasons.text(),
-        ..row
-    })
+    let (complete, quality) = (doubt.is_none(), Some(Quality::of(doubt)));
+    Some(FactorRow { complete, quality, reason: reasons.text(), ..row })
 }
 
 impl Reasons {
@@ -143,18 +131,13 @@ impl Reasons {
     }
 
     fn text(&self) -> String {
-        let doubts = self
-            .doubts
-            .iter()
-            .rev()
-            .map(|(doubt, names)| (UnprovenReason::reason(Some(*doubt)), names));
+        let doubts = self.doubts.iter().rev();
+        let doubts = doubts.map(|(doubt, names)| (UnprovenReason::reason(Some(*doubt)), names));
         let parts = doubts
             .chain([("history too short", &self.too_short)])
-            .filter(|(_, names)| !names.is_empty());
-        parts
-            .map(|(reason, names)| format!("{reason}: {}", names.join(", ")))
-            .collect::<Vec<_>>()
-            .join("; ")
+            .filter(|(_, names)| !names.is_empty())
+            .map(|(reason, names)| format!("{reason}: {}", names.join(", ")));
+        parts.collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -249,29 +232,16 @@ mod tests {
             let gap_doubt = |times: Range<u64>, _| {
                 doubt.filter(|_| times.start < 190 * HOUR && times.end > 150 * HOUR)
             };
-            compute(&FactorInput {
-                as_of_us: 200 * HOUR,
-                hours: &hours,
-                earlier: None,
-                minutes: &[],
-                gap_doubt: &gap_doubt,
-            })
-            .unwrap()
+            let (as_of_us, hours, gap_doubt) = (200 * HOUR, &hours, &gap_doubt);
+            compute(&FactorInput { as_of_us, hours, earlier: None, minutes: &[], gap_doubt })
+                .unwrap()
         };
-        let (quiet, imported, unknown) = (
-            with(None),
-            with(Some(UnprovenReason::Imported)),
-            with(Some(UnprovenReason::NotRecorded)),
-        );
-        assert!(
-            quiet.complete
-                && quiet.reason.is_empty()
-                && quiet.return_24h == Some(299.0 / 249.0 - 1.0)
-        );
-        assert_eq!(
-            (imported.rsi, imported.complete, imported.quality),
-            (quiet.rsi, false, Some(Quality::Provisional))
-        );
+        let (quiet, imported) = (with(None), with(Some(UnprovenReason::Imported)));
+        let unknown = with(Some(UnprovenReason::NotRecorded));
+        assert!(quiet.complete && quiet.reason.is_empty());
+        assert_eq!(quiet.return_24h, Some(299.0 / 249.0 - 1.0));
+        assert_eq!((imported.rsi, imported.complete), (quiet.rsi, false));
+        assert_eq!(imported.quality, Some(Quality::Provisional));
         assert_eq!(
             [unknown.return_12h, unknown.return_24h, unknown.rsi, unknown.atr, unknown.vwap],
             [None; 5]
@@ -307,10 +277,8 @@ mod tests {
             .unwrap()
         };
         let row = of(&hours);
-        assert_eq!(
-            (row.price, row.return_1h, row.return_4h, row.return_7d),
-            (258.0, Some(1.0), Some(258.0 / 125.0 - 1.0), None)
-        );
+        assert_eq!((row.price, row.return_1h), (258.0, Some(1.0)));
+        assert_eq!((row.return_4h, row.return_7d), (Some(258.0 / 125.0 - 1.0), None));
         assert_eq!((row.rsi, row.relative_volume, row.complete), (Some(100.0), Some(2.0), true));
         assert!((row.atr.unwrap() - (13.0 / 14.0 * 13.0 + 2.0) / 14.0).abs() < 1e-12);
         assert_eq!(row.reason, "history too short: return_7d");

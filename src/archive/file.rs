@@ -6,9 +6,7 @@
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use parquet::basic::{Compression, Encoding, Type, ZstdLevel};
-use parquet::data_type::{
-    ByteArray, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType,
-};
+use parquet::data_type::{ByteArray, ByteArrayType, DataType, FixedLenByteArrayType, Int64Type};
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
@@ -97,11 +95,8 @@ pub(crate) struct Layout {
 
 impl Layout {
     pub fn schema(&self) -> Result<TypePtr, FileError> {
-        Ok(Arc::new(parse_message_type(&format!(
-            "message {} {{ {} }}",
-            self.row_name,
-            self.fields()
-        ))?))
+        let message = format!("message {} {{ {} }}", self.row_name, self.fields());
+        Ok(Arc::new(parse_message_type(&message)?))
     }
 
     /// Returns the column definitions in Parquet's schema language.
@@ -113,14 +108,6 @@ impl Layout {
     pub fn delta_columns(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let columns = self.columns.iter().copied().flatten();
         columns.map(|(name, kind)| (*name, kind.delta_type())).chain([("date", "date")])
-    }
-
-    pub fn new_writer<W: Write + Send>(
-        &self,
-        to: W,
-        schema: TypePtr,
-    ) -> Result<SerializedFileWriter<W>, FileError> {
-        new_writer(to, schema, self.increasing_columns)
     }
 }
 
@@ -153,20 +140,19 @@ pub(crate) fn write(
     layout: &Layout,
     fill: impl FnOnce(&mut RowGroupWriter<'_>) -> Result<(), FileError>,
 ) -> Result<Vec<u8>, FileError> {
-    let mut file = layout.new_writer(Vec::new(), layout.schema()?)?;
+    let mut file = new_writer(Vec::new(), layout.schema()?, layout.increasing_columns)?;
     let mut group = file.next_row_group()?;
     fill(&mut group)?;
     group.close()?;
     Ok(file.into_inner()?)
 }
 
-/// Writes the next column, taking each row's value from `of`.
-pub(crate) fn put_column<T: DataType, R>(
+/// Writes a column of ids, counts or times.
+pub(crate) fn put_longs(
     group: &mut RowGroupWriter<'_>,
-    rows: &[R],
-    of: impl Fn(&R) -> T::T,
+    values: impl Iterator<Item = u64>,
 ) -> Result<(), FileError> {
-    put_values::<T>(group, rows.iter().map(of).collect(), None)
+    put_values::<Int64Type>(group, values.map(u64::cast_signed).collect(), None)
 }
 
 /// Writes the next column. For an optional column, `levels` has a 1 for each row with a value.
@@ -201,12 +187,4 @@ pub(crate) fn put_decimals(
     let values =
         (0..bytes.len()).step_by(16).map(|at| ByteArray::from(bytes.slice(at..at + 16)).into());
     put_values::<FixedLenByteArrayType>(group, values.collect(), None)
-}
-
-pub(crate) fn text(text: &str) -> ByteArray {
-    ByteArray::from(text.as_bytes().to_vec())
-}
-
-pub(crate) fn decimal(value: i128) -> FixedLenByteArray {
-    FixedLenByteArray::from(value.to_be_bytes().to_vec())
 }

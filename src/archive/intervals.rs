@@ -3,9 +3,9 @@
 //! All intervals share one table, because separate tables would have files of only a few rows. Rows are sorted by
 //! interval first, so a reader of one interval can skip the others.
 
+use crate::InvalidOption;
 use crate::candles::{self, TableCandle};
-use crate::file::{self, ColumnType, FileError, Layout, put_column, text};
-use parquet::data_type::{ByteArrayType, Int64Type};
+use crate::file::{self, ColumnType, FileError, Layout, put_longs, put_texts};
 
 pub const TABLE: &str = "candles_by_interval";
 
@@ -83,24 +83,25 @@ impl Interval {
 }
 
 impl std::str::FromStr for Interval {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         // `M` is not folded to lower case, because `1M` is a month at most venues.
         let name = text.trim().replace('H', "h").replace('D', "d").replace("min", "m");
         let is_named = |it: &Self| name == it.as_str() || name == format!("{}m", it.minutes());
         let found = [Self::Minute].into_iter().chain(Self::LONGER).find(is_named);
-        found.ok_or_else(|| "the intervals are 1m, 5m, 15m, 1h, 4h and 1d".to_owned())
+        found
+            .ok_or_else(|| InvalidOption("the intervals are 1m, 5m, 15m, 1h, 4h and 1d".to_owned()))
     }
 }
 
 /// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[(Interval, TableCandle)]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
-        put_column::<ByteArrayType, _>(group, rows, |(_, it)| text(&it.venue))?;
-        put_column::<ByteArrayType, _>(group, rows, |(_, it)| text(it.symbol.as_str()))?;
-        put_column::<ByteArrayType, _>(group, rows, |(interval, _)| text(interval.as_str()))?;
-        put_column::<Int64Type, _>(group, rows, |(_, it)| it.open_us.cast_signed())?;
-        candles::put_value_columns(group, rows, |(_, it)| it)
+        put_texts(group, rows.iter().map(|(_, it)| &*it.venue))?;
+        put_texts(group, rows.iter().map(|(_, it)| it.symbol.as_str()))?;
+        put_texts(group, rows.iter().map(|(interval, _)| interval.as_str()))?;
+        put_longs(group, rows.iter().map(|(_, it)| it.open_us))?;
+        candles::put_value_columns(group, rows.iter().map(|(_, it)| it))
     })
 }

@@ -23,6 +23,11 @@ pub mod version;
 
 use file::Layout;
 
+/// An invalid value of a command-line option or query parameter. The message tells the user what to write.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidOption(String);
+
 /// Returns the file layout of a table.
 fn layout(table: &str) -> &'static Layout {
     match table {

@@ -7,7 +7,7 @@ mod input;
 
 pub use input::InputFile;
 
-use crate::file::{FileError, Layout};
+use crate::file::{FileError, Layout, new_writer};
 use parquet::basic::Type as PhysicalType;
 use parquet::column::reader::ColumnReader;
 use parquet::column::writer::ColumnWriter;
@@ -41,7 +41,7 @@ pub fn merge<R: ChunkReader + 'static>(
 ) -> Result<u64, FileError> {
     let (layout, files) = (crate::layout(table), open(files)?);
     let schema = schema(layout, &files)?;
-    let mut to = layout.new_writer(to, Arc::clone(&schema))?;
+    let mut to = new_writer(to, Arc::clone(&schema), layout.increasing_columns)?;
     let (mut group, mut rows) = (Vec::new(), 0);
     visit_sorted(layout, &schema, &files, |columns, range| {
         let taken = range.len().min(GROUP_ROWS - len(&group));
@@ -187,13 +187,9 @@ fn next_range<R: ChunkReader>(
         };
         columns.find_map(differs).unwrap_or(Ordering::Equal)
     };
-    let first = (0..runs.len()).reduce(|first, run| {
-        if compare((&runs[run], runs[run].at), &runs[first]).is_lt() { run } else { first }
-    })?;
-    let others = (0..runs.len()).filter(|run| *run != first);
-    let second = others.reduce(|second, run| {
-        if compare((&runs[run], runs[run].at), &runs[second]).is_lt() { run } else { second }
-    });
+    let by_next_row = |a: &usize, b: &usize| compare((&runs[*a], runs[*a].at), &runs[*b]);
+    let first = (0..runs.len()).min_by(by_next_row)?;
+    let second = (0..runs.len()).filter(|run| *run != first).min_by(by_next_row);
     let (run, mut end) = (&runs[first], runs[first].at + 1);
     while end < len(&run.rows)
         && second.is_none_or(|second| compare((run, end), &runs[second]).is_le())
@@ -401,7 +397,6 @@ impl Values {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::file::decimal;
     use crate::trades::tests::trade;
     use crate::trades::{self, TABLE, TableTrade};
     use bytes::Bytes;
@@ -443,10 +438,8 @@ mod tests {
         assert!(matches!(of_others, Err(FileError::SchemaMismatch)));
         let long: Vec<TableTrade> = (0..GROUP_ROWS as u64).map(trade).collect();
         let long = Bytes::from(trades::write(&long).unwrap());
-        assert!(matches!(
-            merge(TABLE, vec![long], Vec::new(), &|| true),
-            Err(FileError::Cancelled)
-        ));
+        let cancelled = merge(TABLE, vec![long], Vec::new(), &|| true);
+        assert!(matches!(cancelled, Err(FileError::Cancelled)));
     }
 
     /// Encodes a file as a newer release might: with a `fee` column that older files lack.
@@ -458,9 +451,10 @@ mod tests {
         let old = SerializedFileReader::new(Bytes::from(trades::write(trades).unwrap())).unwrap();
         let mut run = InputCursor::open(&schema, &old).unwrap().unwrap();
         let def_levels: Vec<i16> = fees.iter().map(|fee| fee.is_some().into()).collect();
-        let fees = fees.iter().map(|fee| decimal(fee.unwrap_or_default())).collect();
+        let fees = fees.iter().map(|fee| fee.unwrap_or(0).to_be_bytes().to_vec().into()).collect();
         *run.rows.last_mut().unwrap() = Column { values: Values::Decimal(fees), def_levels };
-        let mut to = trades::LAYOUT.new_writer(Vec::new(), schema.clone()).unwrap();
+        let mut to =
+            new_writer(Vec::new(), schema.clone(), trades::LAYOUT.increasing_columns).unwrap();
         flush(&mut to, &mut run.rows).unwrap();
         to.into_inner().unwrap().into()
     }

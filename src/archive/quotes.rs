@@ -1,8 +1,7 @@
 //! The `quotes` table: the best bid and ask of each pair, once a second.
 
-use crate::file::{self, ColumnType, FileError, Layout, decimal, put_column, text};
+use crate::file::{self, ColumnType, FileError, Layout, put_decimals, put_longs, put_texts};
 use cryptorun_core::types::symbol::Symbol;
-use parquet::data_type::{ByteArrayType, FixedLenByteArrayType, Int64Type};
 use std::borrow::Cow;
 
 pub const TABLE: &str = "quotes";
@@ -38,12 +37,12 @@ pub struct TableQuote {
 /// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[TableQuote]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
-        put_column::<ByteArrayType, _>(group, rows, |it| text(&it.venue))?;
-        put_column::<ByteArrayType, _>(group, rows, |it| text(it.symbol.as_str()))?;
-        put_column::<Int64Type, _>(group, rows, |it| it.at_us.cast_signed())?;
-        put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(it.bid))?;
-        put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(it.bid_quantity))?;
-        put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(it.ask))?;
-        put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(it.ask_quantity))
+        put_texts(group, rows.iter().map(|it| &*it.venue))?;
+        put_texts(group, rows.iter().map(|it| it.symbol.as_str()))?;
+        put_longs(group, rows.iter().map(|it| it.at_us))?;
+        put_decimals(group, rows.iter().map(|it| it.bid))?;
+        put_decimals(group, rows.iter().map(|it| it.bid_quantity))?;
+        put_decimals(group, rows.iter().map(|it| it.ask))?;
+        put_decimals(group, rows.iter().map(|it| it.ask_quantity))
     })
 }

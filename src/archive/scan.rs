@@ -43,11 +43,8 @@ impl Selection {
 
     /// Selects the sources with names such as `kraken:BTC/USD`, and all other combinations of their venues and symbols.
     pub fn of_sources<'a>(names: impl IntoIterator<Item = &'a String>) -> Self {
-        let sources = names
-            .into_iter()
-            .filter_map(|name| split(name))
-            .map(|(venue, symbol)| (venue.to_owned(), symbol));
-        let (venues, symbols) = sources.unzip();
+        let sources = names.into_iter().filter_map(|name| split(name));
+        let (venues, symbols) = sources.map(|(venue, symbol)| (venue.to_owned(), symbol)).unzip();
         Self { venues, symbols, ..Self::everything() }
     }
 
@@ -171,10 +168,8 @@ impl<R: ChunkReader + 'static> Scanner<R> {
             let statistics = group.column(SYMBOL).statistics()?;
             text(statistics.min_bytes_opt()).zip(text(statistics.max_bytes_opt()))
         });
-        groups
-            .collect::<Option<Vec<_>>>()?
-            .into_iter()
-            .reduce(|all, more| (all.0.min(more.0), all.1.max(more.1)))
+        let ranges = groups.collect::<Option<Vec<_>>>()?;
+        ranges.into_iter().reduce(|all, more| (all.0.min(more.0), all.1.max(more.1)))
     }
 
     /// Fails if the file has columns that a newer release added, because a rewrite would lose them.
@@ -204,12 +199,8 @@ impl<R: ChunkReader + 'static> Scanner<R> {
                 continue;
             }
             let span = 0..usize::try_from(group_metadata.num_rows()).unwrap_or_default();
-            let mut picked = SelectedRows {
-                group: self.file.get_row_group(index)?,
-                span,
-                rows: Vec::new(),
-                sources: Vec::new(),
-            };
+            let group = self.file.get_row_group(index)?;
+            let mut picked = SelectedRows { group, span, rows: Vec::new(), sources: Vec::new() };
             if let Some(interval) = interval {
                 // Rows are sorted by interval first.
                 let names = picked.column::<ByteArrayType>(INTERVAL)?;
@@ -240,11 +231,8 @@ impl SelectedRows<'_> {
             {
                 let malformed = |column| FileError::Malformed { row, column };
                 let venue = venues[row].as_utf8().map_err(|_| malformed("venue"))?;
-                let symbol = symbols[row]
-                    .as_utf8()
-                    .ok()
-                    .and_then(|it| Symbol::parse_exact(it).ok())
-                    .ok_or(malformed("symbol"))?;
+                let symbol = symbols[row].as_utf8().map_err(|_| malformed("symbol"))?;
+                let symbol = Symbol::parse_exact(symbol).map_err(|_| malformed("symbol"))?;
                 is_wanted = selection.has_source(venue, &symbol);
                 self.sources.push((venue_name(venue), symbol));
             }
@@ -264,20 +252,14 @@ impl SelectedRows<'_> {
         let mut values = Vec::with_capacity(self.span.len());
         reader.skip_records(self.span.start)?;
         reader.read_records(self.span.len(), None, None, &mut values)?;
-        if values.len() == self.span.len() {
-            Ok(values)
-        } else {
-            Err(FileError::UnequalColumnLengths)
-        }
+        (values.len() == self.span.len()).then_some(values).ok_or(FileError::UnequalColumnLengths)
     }
 
     fn decimals(&self, column: usize) -> Result<Vec<i128>, FileError> {
         let values = self.column::<FixedLenByteArrayType>(column)?;
         let number = |(row, bytes): (usize, &[u8])| {
-            bytes
-                .try_into()
-                .map(i128::from_be_bytes)
-                .map_err(|_| FileError::Malformed { row, column: "number" })
+            let number = bytes.try_into().map(i128::from_be_bytes);
+            number.map_err(|_| FileError::Malformed { row, column: "number" })
         };
         values.iter().map(|it| it.data()).enumerate().map(number).collect()
     }

@@ -106,13 +106,11 @@ impl MinuteSum {
         let ((price, price_part), (quantity, quantity_part)) =
             (split(trade.price), split(trade.quantity));
         let (carry, remainder) = split(self.remainder + price_part * quantity_part);
-        let whole = price
-            .saturating_mul(trade.quantity)
-            .saturating_add(price_part.saturating_mul(quantity));
-        (candle.quote_volume, self.remainder) = (
-            saturating_decimal_add(saturating_decimal_add(candle.quote_volume, whole), carry),
-            remainder,
-        );
+        let whole = price.saturating_mul(trade.quantity);
+        let whole = whole.saturating_add(price_part.saturating_mul(quantity));
+        let quote_volume = saturating_decimal_add(candle.quote_volume, whole);
+        candle.quote_volume = saturating_decimal_add(quote_volume, carry);
+        self.remainder = remainder;
     }
 
     /// Returns the ids of the opening and the closing trade, or `None` if either is synthetic.
@@ -160,13 +158,8 @@ mod tests {
         assert_eq!((minute.quote_volume, minute.volume), (1_810_955 * ONE / 10 + 5, 4 * ONE));
         assert!(minute.complete && !MinuteSum::new(&rows[0]).finish(|id| id == 6).complete);
 
-        let next = TableCandle {
-            open_us: minute.open_us + 60_000_000,
-            close: 1,
-            low: 1,
-            complete: false,
-            ..minute.clone()
-        };
+        let open_us = minute.open_us + 60_000_000;
+        let next = TableCandle { open_us, close: 1, low: 1, complete: false, ..minute.clone() };
         let [day] = &roll_up(Interval::Day, &[minute.clone(), next])[..] else { panic!("one day") };
         assert_eq!(
             (day.open, day.low, day.close, day.trades, day.complete),

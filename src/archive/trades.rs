@@ -1,11 +1,10 @@
 //! The `trades` table: its schema, and reading and writing its Parquet files.
 
-use crate::file::{self, ColumnType, FileError, Layout, put_column, put_decimals, put_texts};
+use crate::file::{self, ColumnType, FileError, Layout, put_decimals, put_longs, put_texts};
 use crate::scan::{Scanner, Selection};
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::symbol::Symbol;
-use parquet::data_type::Int64Type;
 use parquet::file::reader::ChunkReader;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -100,8 +99,8 @@ pub fn write(trades: &[TableTrade]) -> Result<Vec<u8>, FileError> {
 fn put_rows(group: &mut file::RowGroupWriter<'_>, trades: &[TableTrade]) -> Result<(), FileError> {
     put_texts(group, trades.iter().map(|it| &*it.venue))?;
     put_texts(group, trades.iter().map(|it| it.symbol.as_str()))?;
-    put_column::<Int64Type, _>(group, trades, |it| it.id.cast_signed())?;
-    put_column::<Int64Type, _>(group, trades, |it| it.at_us.cast_signed())?;
+    put_longs(group, trades.iter().map(|it| it.id))?;
+    put_longs(group, trades.iter().map(|it| it.at_us))?;
     put_decimals(group, trades.iter().map(|it| it.price))?;
     put_decimals(group, trades.iter().map(|it| it.quantity))?;
     put_texts(group, trades.iter().map(|it| it.taker.as_str()))
@@ -125,10 +124,10 @@ pub fn filter<R: ChunkReader + 'static>(
     file: R,
     mut keep: impl FnMut(&TableTrade) -> bool,
 ) -> Result<(Vec<u8>, u64), FileError> {
-    let (mut file, schema) = (Scanner::open(file)?, LAYOUT.schema()?);
-    file.ensure_known_columns(TABLE)?;
-    let (mut out, mut rows) = (LAYOUT.new_writer(Vec::new(), schema)?, 0);
-    while let Some(mut part) = file.trades(&Selection::everything())? {
+    let (mut input, schema) = (Scanner::open(file)?, LAYOUT.schema()?);
+    input.ensure_known_columns(TABLE)?;
+    let (mut out, mut rows) = (file::new_writer(Vec::new(), schema, LAYOUT.increasing_columns)?, 0);
+    while let Some(mut part) = input.trades(&Selection::everything())? {
         part.retain(&mut keep);
         if !part.is_empty() {
             let mut group = out.next_row_group()?;

@@ -175,12 +175,8 @@ pub struct DataFile {
 impl DataFile {
     /// Returns the path relative to the table's folder.
     pub fn path(&self) -> String {
-        format!(
-            "date={}/{}.{}",
-            self.date,
-            self.hash,
-            if self.csv_of.is_some() { "csv" } else { "parquet" }
-        )
+        let extension = if self.csv_of.is_some() { "csv" } else { "parquet" };
+        format!("date={}/{}.{extension}", self.date, self.hash)
     }
 
     /// Parses a path in the format of [`Self::path`]. Fields that the path does not encode get placeholder values.
@@ -348,6 +344,7 @@ impl Version {
             (_, true) => ("DELETE", json!({})),
             _ => ("WRITE", json!({ "mode": "Append" })),
         };
+        let pairs = |ids: &[IdSpan]| ids.iter().map(|ids| (ids.first, ids.last)).collect();
         let mut actions = vec![Action::CommitInfo(Box::new(CommitInfo {
             in_commit_timestamp: self.at.0,
             timestamp: self.at.0,
@@ -358,13 +355,7 @@ impl Version {
                 token: self.token,
                 previous: self.previous,
                 notes: self.notes.clone(),
-                ids: self
-                    .ids
-                    .iter()
-                    .map(|(source, ids)| {
-                        (source.clone(), ids.iter().map(|ids| (ids.first, ids.last)).collect())
-                    })
-                    .collect(),
+                ids: self.ids.iter().map(|(source, ids)| (source.clone(), pairs(ids))).collect(),
             },
         }))];
         if self.number == 0 {
@@ -488,12 +479,8 @@ mod tests {
         merged.replaced = merged.files.split_off(1);
         merged.settings = Some(TableSettings { created: WallTime(5), retention_s: 30 * DAY_S });
         let lost = Version { files: Vec::new(), number: 9, ..merged.clone() };
-        assert!(
-            merged.rewrites_files()
-                && !merged.drops_lost_files()
-                && lost.drops_lost_files()
-                && !lost.rewrites_files()
-        );
+        assert!(merged.rewrites_files() && !merged.drops_lost_files());
+        assert!(lost.drops_lost_files() && !lost.rewrites_files());
         let entry = lost.render("trades");
         assert_eq!(Version::parse(9, &entry), Ok(lost));
         for version in [version(0), version(7), merged] {

@@ -44,11 +44,7 @@ impl Writer {
             match cell(first) {
                 ExportCell::Text(_) => file::put_texts(group, values!(Text)),
                 ExportCell::Decimal(_) => file::put_decimals(group, values!(Decimal)),
-                ExportCell::Time(_) => file::put_values::<Int64Type>(
-                    group,
-                    values!(Time).map(u64::cast_signed).collect(),
-                    None,
-                ),
+                ExportCell::Time(_) => file::put_longs(group, values!(Time)),
                 ExportCell::Boolean(_) => {
                     file::put_values::<BoolType>(group, values!(Boolean).collect(), None)
                 }

@@ -35,15 +35,8 @@ impl ExportRow for TableTrade {
 
     fn example() -> Self {
         let symbol = Symbol::parse_exact("A/B").expect("A/B is a symbol");
-        Self {
-            venue: "".into(),
-            symbol,
-            id: 0,
-            at_us: 0,
-            price: 0,
-            quantity: 0,
-            taker: Taker::Unknown,
-        }
+        let (id, at_us, price, quantity) = Default::default();
+        Self { venue: "".into(), symbol, id, at_us, price, quantity, taker: Taker::Unknown }
     }
 }
 
@@ -68,12 +61,8 @@ impl ExportRow for IntervalCandle {
     ];
 
     fn example() -> Self {
-        Self {
-            interval: Interval::Minute,
-            candle: MinuteSum::new(&TableTrade::example()).finish(|_| false),
-            closed: true,
-            doubt: None,
-        }
+        let candle = MinuteSum::new(&TableTrade::example()).finish(|_| false);
+        Self { interval: Interval::Minute, candle, closed: true, doubt: None }
     }
 }
 

@@ -9,6 +9,7 @@
 //! ```
 
 use super::source::VenueName;
+use crate::InvalidOption;
 use crate::trades::{TableTrade, Taker, venue_name};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
@@ -51,13 +52,13 @@ pub fn import_id(random: u64) -> String {
 }
 
 /// Reads an import's id in any letter case.
-pub fn parse_import_id(text: &str) -> Result<String, String> {
+pub fn parse_import_id(text: &str) -> Result<String, InvalidOption> {
     let digits = text.trim().strip_prefix(['I', 'i']).and_then(|it| it.strip_prefix('-'));
     let digits =
         digits.filter(|it| it.len() == 10 && it.bytes().all(|digit| digit.is_ascii_hexdigit()));
     digits
         .map(|it| format!("I-{}", it.to_ascii_lowercase()))
-        .ok_or_else(|| "an import's id looks like I-3f9a1c27e0".to_owned())
+        .ok_or_else(|| InvalidOption("an import's id looks like I-3f9a1c27e0".to_owned()))
 }
 
 /// The rows of one source in a batch. Either all have venue ids, or all have synthetic ids.
@@ -92,10 +93,7 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
             out.extend(name.as_bytes());
         }
         out.extend(count(covers.len()));
-        covers
-            .iter()
-            .flat_map(|it| [it.first, it.last])
-            .for_each(|id| out.extend(id.to_le_bytes()));
+        out.extend(covers.iter().flat_map(|it| [it.first, it.last]).flat_map(u64::to_le_bytes));
         out.extend(count(trades.len()));
         for trade in trades {
             out.extend(trade.id.to_le_bytes());
@@ -199,15 +197,11 @@ impl<'a> BatchReader<'a> {
         if !fits {
             return Err(Malformed("id"));
         }
-        let (price, quantity) = (
-            self.bytes("price").map(i128::from_le_bytes)?,
-            self.bytes("quantity").map(i128::from_le_bytes)?,
-        );
+        let price = i128::from_le_bytes(self.bytes("price")?);
+        let quantity = i128::from_le_bytes(self.bytes("quantity")?);
         let most = const { 10_i128.pow(38) };
-        if at_us >= 1 << (63 - SEQUENCE_BITS)
-            || !(1..most).contains(&price)
-            || !(0..most).contains(&quantity)
-        {
+        let is_in_range = (1..most).contains(&price) && (0..most).contains(&quantity);
+        if at_us >= 1 << (63 - SEQUENCE_BITS) || !is_in_range {
             return Err(Malformed("row"));
         }
         let taker = match self.bytes("taker")? {

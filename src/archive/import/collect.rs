@@ -125,19 +125,15 @@ impl IdRuns {
         for run in group.trades.chunk_by(|a, b| a.id + 1 == b.id) {
             let times = || run.iter().map(|trade| trade.at_us);
             let ids = IdSpan { first: run[0].id, last: run[run.len() - 1].id };
-            runs.push(IdRun {
-                ids,
-                first_us: times().min().unwrap_or(0),
-                last_us: times().max().unwrap_or(0),
-            });
+            let (first_us, last_us) = (times().min().unwrap_or(0), times().max().unwrap_or(0));
+            runs.push(IdRun { ids, first_us, last_us });
         }
     }
 
     pub fn append(&mut self, other: Self) {
-        other
-            .0
-            .into_iter()
-            .for_each(|(source, runs)| self.0.entry(source).or_default().extend(runs));
+        for (source, runs) in other.0 {
+            self.0.entry(source).or_default().extend(runs);
+        }
     }
 
     pub fn check(&mut self) -> Result<(), CollectError> {
@@ -149,10 +145,8 @@ impl IdRuns {
                     it.last_us + SECOND_US < run.first_us || run.last_us + SECOND_US < it.first_us
                 };
                 if furthest.is_some_and(|it| it.ids.last >= run.ids.first && is_apart(&it)) {
-                    return Err(CollectError::SameId {
-                        source_name: source.clone(),
-                        id: run.ids.first,
-                    });
+                    let (source_name, id) = (source.clone(), run.ids.first);
+                    return Err(CollectError::SameId { source_name, id });
                 }
                 furthest = furthest.filter(|it| it.ids.last > run.ids.last).or(Some(*run));
             }
@@ -162,6 +156,7 @@ impl IdRuns {
 }
 
 /// Collects the rows of one file into batches.
+#[derive(Default)]
 pub struct Collector {
     /// `None` if the rows have ids.
     order: Option<RowOrder>,
@@ -191,13 +186,7 @@ struct BatchBuilder {
 
 impl Collector {
     pub fn new(order: Option<RowOrder>) -> Self {
-        Self {
-            order,
-            buffers: BTreeMap::new(),
-            rows: 0,
-            flush_threshold: ROWS_MAX,
-            repeated: BTreeMap::new(),
-        }
+        Self { order, flush_threshold: ROWS_MAX, ..Self::default() }
     }
 
     /// Adds a row, and returns batches once enough rows are buffered.
@@ -282,10 +271,8 @@ impl BatchBuilder {
             if let (Some(first), Some(last)) = (trades.first(), trades.last())
                 && let Some(venue) = VenueName::exact(&first.venue)
             {
-                let covers = has_synthetic_ids
-                    .then_some(IdSpan { first: first.id, last: last.id })
-                    .into_iter()
-                    .collect();
+                let span = IdSpan { first: first.id, last: last.id };
+                let covers = Vec::from_iter(has_synthetic_ids.then_some(span));
                 self.groups.push(Group { venue, symbol: first.symbol.clone(), covers, trades });
                 self.rows += count;
             }
@@ -339,15 +326,12 @@ impl SourceBuffer {
         let mut ready = match order {
             _ if is_end => std::mem::take(&mut self.trades),
             RowOrder::OldestFirst => {
-                let waiting = self
-                    .trades
-                    .split_off(self.trades.partition_point(|it| second_of(it) + late < newest));
-                std::mem::replace(&mut self.trades, waiting)
+                let end = self.trades.partition_point(|it| second_of(it) + late < newest);
+                self.trades.drain(..end).collect()
             }
             RowOrder::NewestFirst => {
-                let ready = self
-                    .trades
-                    .split_off(self.trades.partition_point(|it| second_of(it) <= oldest + late));
+                let start = self.trades.partition_point(|it| second_of(it) <= oldest + late);
+                let ready = self.trades.split_off(start);
                 self.trades.reverse();
                 ready
             }
@@ -432,10 +416,8 @@ mod tests {
         assert!(batches.len() > 2 && batches[..2].iter().all(|it| it[0].trades.len() % 7_000 == 0));
         rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = BEGIN + n * 1_000);
         rows.push(at(BEGIN));
-        assert!(matches!(
-            all(Some(RowOrder::OldestFirst), &rows),
-            Err(CollectError::OutOfOrder { .. })
-        ));
+        let unordered = all(Some(RowOrder::OldestFirst), &rows);
+        assert!(matches!(unordered, Err(CollectError::OutOfOrder { .. })));
     }
 
     proptest! {

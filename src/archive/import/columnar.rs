@@ -36,16 +36,9 @@ impl ParquetRows {
             column.path().parts().len() == 1 && column.max_rep_level() == 0
         };
         let flat_columns: Vec<usize> = (0..schema.num_columns()).filter(is_flat).collect();
-        let (selected_columns, readers, block) = (flat_columns.clone(), Vec::new(), Vec::new());
-        Ok(Self {
-            file,
-            flat_columns,
-            selected_columns,
-            next_group: 0,
-            readers,
-            block,
-            next_row: 0,
-        })
+        let selected_columns = flat_columns.clone();
+        let (next_group, readers, block, next_row) = Default::default();
+        Ok(Self { file, flat_columns, selected_columns, next_group, readers, block, next_row })
     }
 
     pub fn names(&self) -> Vec<String> {

@@ -2,6 +2,7 @@
 //! download.
 
 use super::{ImportError, quoted};
+use crate::InvalidOption;
 use crate::trades::Taker;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -50,77 +51,37 @@ impl ColumnRole {
     }
 
     /// Returns the known header names of this role, in lower case and without punctuation, best match first.
-    fn names(self) -> &'static [&'static str] {
-        match self {
-            Self::Id => &["tradeid", "aggtradeid", "aggregatetradeid", "tid", "id"],
-            Self::Date => &["date", "day"],
-            Self::Time => &[
-                "timestamp",
-                "exchangetimestamp",
-                "unixtimestamp",
-                "unixtime",
-                "unix",
-                "transacttime",
-                "tradetime",
-                "executedat",
-                "createdat",
-                "createdtime",
-                "timestampms",
-                "timems",
-                "datetime",
-                "mts",
-                "ts",
-                "time",
-                "date",
-            ],
-            Self::Price => &["price", "tradeprice", "px", "rate"],
-            Self::Quantity => &[
-                "quantity",
-                "qty",
-                "amount",
-                "size",
-                "volume",
-                "vol",
-                "sz",
-                "baseqty",
-                "basequantity",
-                "baseamount",
-                "basevolume",
-            ],
-            Self::Side => &[
-                "takerside",
-                "taker",
-                "takerorderside",
-                "aggressorside",
-                "side",
-                "direction",
-                "type",
-            ],
-            Self::BuyerMaker => &["isbuyermaker", "buyermaker"],
-            Self::Venue => &["venue", "exchange"],
-            Self::Symbol => &[
-                "symbol",
-                "pair",
-                "currencypair",
-                "instrument",
-                "instrumentid",
-                "instrumentname",
-                "instid",
-                "productid",
-                "market",
-                "ticker",
-            ],
-        }
+    fn names(self) -> impl Iterator<Item = &'static str> {
+        let names = match self {
+            Self::Id => "tradeid aggtradeid aggregatetradeid tid id",
+            Self::Date => "date day",
+            Self::Time => {
+                "timestamp exchangetimestamp unixtimestamp unixtime unix transacttime tradetime \
+                 executedat createdat createdtime timestampms timems datetime mts ts time date"
+            }
+            Self::Price => "price tradeprice px rate",
+            Self::Quantity => {
+                "quantity qty amount size volume vol sz baseqty basequantity baseamount basevolume"
+            }
+            Self::Side => "takerside taker takerorderside aggressorside side direction type",
+            Self::BuyerMaker => "isbuyermaker buyermaker",
+            Self::Venue => "venue exchange",
+            Self::Symbol => {
+                "symbol pair currencypair instrument instrumentid instrumentname instid productid \
+                 market ticker"
+            }
+        };
+        names.split(' ')
     }
 }
 
 impl FromStr for ColumnRole {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         let known = || Self::ALL.map(Self::as_str).join(", ");
         let found = Self::ALL.into_iter().find(|role| role.as_str() == text.trim());
-        found.ok_or_else(|| format!("{} is none of {}", quoted(text), known()))
+        found.ok_or_else(|| InvalidOption(format!("{} is none of {}", quoted(text), known())))
     }
 }
 
@@ -134,18 +95,18 @@ pub enum ColumnOverrides {
 }
 
 impl FromStr for ColumnOverrides {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         let parts = || text.split(',').map(str::trim);
         if !text.contains('=') {
             let role = |part: &str| (part != "-").then(|| part.parse()).transpose();
             return Ok(Self::InOrder(parts().map(role).collect::<Result<_, _>>()?));
         }
         let named = parts().map(|part| {
-            let (role, column) =
-                part.split_once('=').ok_or_else(|| format!("{} names no column", quoted(part)))?;
-            Ok::<_, String>((role.parse()?, column.trim().to_owned()))
+            let unnamed = || InvalidOption(format!("{} names no column", quoted(part)));
+            let (role, column) = part.split_once('=').ok_or_else(unnamed)?;
+            Ok::<_, InvalidOption>((role.parse()?, column.trim().to_owned()))
         });
         Ok(Self::Named(named.collect::<Result<_, _>>()?))
     }
@@ -159,13 +120,13 @@ pub enum SidePerspective {
 }
 
 impl FromStr for SidePerspective {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         match text {
             "taker" => Ok(Self::Taker),
             "maker" => Ok(Self::Maker),
-            _ => Err("write taker or maker".to_owned()),
+            _ => Err(InvalidOption("write taker or maker".to_owned())),
         }
     }
 }
@@ -195,9 +156,8 @@ impl Columns {
         }
         let mut indexes = BTreeMap::new();
         for role in ColumnRole::ALL {
-            let known = role.names().iter();
-            let found: Vec<usize> =
-                known.filter_map(|name| plain.iter().position(|it| it == name)).collect();
+            let column_of = |name| plain.iter().position(|it| it == name);
+            let found: Vec<usize> = role.names().filter_map(column_of).collect();
             let shown = |column: &usize| first.get(*column).map_or("", String::as_str);
             let column = match role {
                 // A `type` column may hold the order type instead of the side.
@@ -207,14 +167,9 @@ impl Columns {
                 ColumnRole::Price | ColumnRole::Quantity
                     if found.len() > 1 && !is_overridden(overrides, role) =>
                 {
-                    let (a, b) = (&names[found[0]], &names[found[1]]);
-                    let reason = format!(
-                        "{} and {} may both be the {}",
-                        quoted(a),
-                        quoted(b),
-                        role.as_str()
-                    );
-                    let hint = format!("choose one: --columns '{}={a}'", role.as_str());
+                    let (a, b, role) = (&names[found[0]], &names[found[1]], role.as_str());
+                    let reason = format!("{} and {} may both be the {role}", quoted(a), quoted(b));
+                    let hint = format!("choose one: --columns '{role}={a}'");
                     return Err(ImportError::file(reason).hint(hint));
                 }
                 _ => found.first(),
@@ -277,14 +232,10 @@ impl Columns {
                 for (role, name) in roles {
                     let by_name = plain_names.iter().position(|it| *it == normalize_name(name));
                     let number = name.parse::<usize>().ok().and_then(|it| it.checked_sub(1));
-                    let column = by_name.or(number.filter(|it| *it < names.len()));
-                    let column = column.ok_or_else(|| {
-                        ImportError::file(format!(
-                            "it has no column {}: {}",
-                            quoted(name),
-                            format_names(names)
-                        ))
-                    })?;
+                    let Some(column) = by_name.or(number.filter(|it| *it < names.len())) else {
+                        let (name, names) = (quoted(name), format_names(names));
+                        return Err(ImportError::file(format!("it has no column {name}: {names}")));
+                    };
                     self.indexes.retain(|_, known| *known != column);
                     self.indexes.insert(*role, column);
                 }
@@ -306,7 +257,7 @@ impl Columns {
 pub(super) fn is_header_row(cells: &[String]) -> bool {
     let known = |cell: &&String| {
         let cell = normalize_name(cell);
-        ColumnRole::ALL.iter().any(|role| role.names().contains(&cell.as_str()))
+        ColumnRole::ALL.iter().any(|role| role.names().any(|name| name == cell))
     };
     cells.iter().filter(known).count() > 1
 }
@@ -314,9 +265,7 @@ pub(super) fn is_header_row(cells: &[String]) -> bool {
 fn is_overridden(overrides: Option<&ColumnOverrides>, role: ColumnRole) -> bool {
     match overrides {
         Some(ColumnOverrides::InOrder(_)) => true,
-        Some(ColumnOverrides::Named(roles)) => {
-            roles.iter().any(|(overrides, _)| *overrides == role)
-        }
+        Some(ColumnOverrides::Named(roles)) => roles.iter().any(|(named, _)| *named == role),
         None => false,
     }
 }
@@ -352,8 +301,6 @@ pub(super) fn parse_buyer_maker(cell: &str) -> Option<Taker> {
 
 fn named<const N: usize>(cell: &str, names: [(&[&str], Taker); N]) -> Option<Taker> {
     let cell = cell.trim();
-    names
-        .into_iter()
-        .find(|(words, _)| words.iter().any(|it| it.eq_ignore_ascii_case(cell)))
-        .map(|it| it.1)
+    let mut names = names.into_iter();
+    names.find(|(words, _)| words.iter().any(|it| it.eq_ignore_ascii_case(cell))).map(|it| it.1)
 }

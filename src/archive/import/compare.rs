@@ -112,12 +112,8 @@ pub fn compare(
     let foreign: Vec<&TableTrade> =
         stored.with_venue_ids.iter().filter(|it| !(table.is_own)(it.id)).collect();
     let counts = ImportedRows { source, ..ImportedRows::default() };
-    let mut compared = ImportComparison {
-        new: Vec::with_capacity(rows.len()),
-        ids: Vec::new(),
-        counts,
-        conflict: None,
-    };
+    let new = Vec::with_capacity(rows.len());
+    let mut compared = ImportComparison { new, ids: Vec::new(), counts, conflict: None };
     for (mut row, is_matched) in rows.into_iter().zip(matched) {
         let last = compared.ids.last().map(|ids| ids.last);
         let verdict = match has_ids {
@@ -174,10 +170,8 @@ impl StoredTrades {
         stored.sort_by_key(|it| it.id);
         let mut unmatched = BTreeMap::<_, Vec<_>>::new();
         for it in stored.iter().filter(|it| !has_ids || is_synthetic_id(it.id)) {
-            unmatched
-                .entry((it.at_us / step_us, it.price, it.quantity))
-                .or_default()
-                .push((it.taker, it.id));
+            let key = (it.at_us / step_us, it.price, it.quantity);
+            unmatched.entry(key).or_default().push((it.taker, it.id));
         }
         let with_synthetic_ids =
             stored.split_off(stored.partition_point(|it| !is_synthetic_id(it.id)));
@@ -197,12 +191,8 @@ impl StoredTrades {
     }
 
     fn classify_by_id(&self, row: &TableTrade) -> Verdict {
-        let found = self
-            .with_venue_ids
-            .binary_search_by_key(&row.id, |it| it.id)
-            .ok()
-            .map(|at| &self.with_venue_ids[at]);
-        let is_equal = found.is_some_and(|it| {
+        let found = self.with_venue_ids.binary_search_by_key(&row.id, |it| it.id);
+        let is_equal = found.map(|at| &self.with_venue_ids[at]).is_ok_and(|it| {
             (it.price, it.quantity) == (row.price, row.quantity)
                 && takers_match(it.taker, row.taker)
                 && it.at_us.abs_diff(row.at_us) < SECOND_US
@@ -218,11 +208,8 @@ impl StoredTrades {
 
     fn classify_unknown_id(&self, row: &TableTrade, foreign: &[&TableTrade]) -> Verdict {
         let place = self.with_synthetic_ids.partition_point(|it| it.at_us < row.at_us);
-        let (before, after) = (
-            place.checked_sub(1).map(|at| self.with_synthetic_ids[at].at_us),
-            self.with_synthetic_ids.get(place),
-        );
-        let after = after.map(|it| it.at_us);
+        let before = place.checked_sub(1).map(|at| self.with_synthetic_ids[at].at_us);
+        let after = self.with_synthetic_ids.get(place).map(|it| it.at_us);
         let is_between = before.zip(after).is_some_and(|(before, after)| after - before < GAP_US);
         if is_between || [before, after].into_iter().flatten().any(|at| same_second(at, row.at_us))
         {
@@ -319,27 +306,17 @@ mod tests {
         assert_eq!(counts(&rows, &stored), [0, 1, 0, 2]);
 
         let stored = [timed(0, 1), timed(5_000, 1), timed(3_000_000, 1)];
-        assert_eq!(
-            counts(&[timed(900_000, 7), timed(1_800_000, 7)], &stored),
-            [2, 0, 0, 0],
-            "an outage is filled"
-        );
-        assert_eq!(
-            counts(&[timed(0, 1), timed(0, 1), timed(9_000, 1)], &stored),
-            [2, 1, 0, 0],
-            "equal rows are two trades"
-        );
+        let outage = [timed(900_000, 7), timed(1_800_000, 7)];
+        assert_eq!(counts(&outage, &stored), [2, 0, 0, 0], "an outage is filled");
+        let twins = [timed(0, 1), timed(0, 1), timed(9_000, 1)];
+        assert_eq!(counts(&twins, &stored), [2, 1, 0, 0], "equal rows are two trades");
         assert_eq!(counts(&[timed(5_000, 2)], &stored), [0, 0, 0, 1], "a corrected row");
     }
 
     #[test]
     fn same_trades_under_different_ids_are_not_stored_again() {
-        let fills = [
-            numbered(8_000, 0, 2),
-            numbered(8_001, 0, 2),
-            numbered(8_002, 900, 2),
-            numbered(8_003, 9_000, 2),
-        ];
+        let fills = [(8_000, 0), (8_001, 0), (8_002, 900), (8_003, 9_000)];
+        let fills = fills.map(|(id, ms)| numbered(id, ms, 2));
         assert_eq!(counts(&[numbered(3_001, 900, 4)], &fills), [0, 0, 0, 1]);
         let rows = [timed(0, 2), timed(4_000, 5), timed(86_400_000, 2)];
         assert_eq!(counts(&rows, &fills), [1, 1, 1, 0], "only the time that really overlaps");

@@ -43,18 +43,13 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
         _ => None,
     };
     let path = copy.as_deref().map_or(path, |copy| copy);
-    let part = |entry, name, member| ImportFile {
-        path: path.to_owned(),
-        _copy: copy.clone(),
-        entry,
-        name,
-        member,
-    };
+    let whole =
+        ImportFile { path: path.to_owned(), _copy: copy.clone(), entry: None, name, member: None };
     let mut file = File::open(path).map_err(read_error)?;
     let mut first = Vec::new();
     file.by_ref().take(4).read_to_end(&mut first).map_err(read_error)?;
     if first != *b"PK\x03\x04" {
-        return Ok(vec![part(None, name, None)]);
+        return Ok(vec![whole]);
     }
     let archive = ZipArchive::new(file).map_err(zip_error)?;
     if archive.file_names().any(|name| name == "[Content_Types].xml") {
@@ -67,8 +62,8 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
             && !inside.starts_with("__MACOSX/")
             && !inside.ends_with(".DS_Store")
         {
-            let name = format!("{name}/{inside}");
-            parts.push(part(Some(entry), name, Some(inside.to_owned())));
+            let (name, member) = (format!("{}/{inside}", whole.name), Some(inside.to_owned()));
+            parts.push(ImportFile { entry: Some(entry), name, member, ..whole.clone() });
         }
     }
     Ok(parts)
@@ -87,10 +82,8 @@ fn copy_to_temp_file(mut pipe: impl Read) -> Result<Arc<TempPath>, ImportError> 
 /// Returns whether an archive is organised by pair: one of its members is named after the pair of `--source`.
 pub fn is_by_pair(parts: &[ImportFile], options: &ImportOptions) -> bool {
     let mut members = parts.iter().filter_map(|part| part.member.as_deref());
-    options
-        .symbol
-        .as_ref()
-        .is_some_and(|given| members.any(|it| instrument::contains_pair(it, given)))
+    let given = options.symbol.as_ref();
+    given.is_some_and(|given| members.any(|it| instrument::contains_pair(it, given)))
 }
 
 impl ImportFile {
@@ -107,12 +100,8 @@ impl ImportFile {
         // Check the names of the member, its folders, and the archive itself.
         let mut names = self.name.rsplit('/').take(member.split('/').count() + 1);
         names.try_for_each(|name| instrument::check_name(name, venue, given))?;
-        match is_by_pair {
-            true => Err(ImportError::file(format!(
-                "other members are named after {given}, and this one is not"
-            ))),
-            false => Ok(()),
-        }
+        let reason = format!("other members are named after {given}, and this one is not");
+        if is_by_pair { Err(ImportError::file(reason)) } else { Ok(()) }
     }
 
     /// Opens and decompresses the table, and passes it to `act`. Progress in a text file or archive is added to

@@ -203,11 +203,9 @@ fn derivative_pair(
 ) -> Result<Symbol, ImportError> {
     given.filter(|_| is_derivative_venue(venue)).cloned().ok_or_else(|| {
         let apart = if is_derivative_venue(venue) { "" } else { "-swap" };
-        ImportError::file(format!(
-            "{} is a derivative, whose quantities may count contracts",
-            quoted(text)
-        ))
-        .hint(format!("keep it apart from the spot market: --source {venue}{apart}:BASE/QUOTE"))
+        let text = quoted(text);
+        ImportError::file(format!("{text} is a derivative, whose quantities may count contracts"))
+            .hint(format!("keep it apart from the spot market: --source {venue}{apart}:BASE/QUOTE"))
     })
 }
 
@@ -280,8 +278,15 @@ mod tests {
     use super::*;
     use crate::import::source;
 
-    fn pair_or_error(read: Result<Symbol, ImportError>) -> String {
-        read.map_or_else(|error| error.reason, |pair| pair.to_string())
+    type ReadPair = fn(&str, &VenueName, Option<&Symbol>) -> Result<Symbol, ImportError>;
+
+    /// Asserts that `read` returns the pair `expected`, or an error that contains it if it has a space.
+    fn assert_reads(read: ReadPair, text: &str, source: &str, expected: &str) {
+        let (venue, given) = source::read(source).unwrap();
+        let found = read(text, &venue, given.as_ref());
+        let found = found.map_or_else(|error| error.reason, |pair| pair.to_string());
+        let is_expected_error = expected.contains(' ') && found.contains(expected);
+        assert!(found == expected || is_expected_error, "{text}: {found}");
     }
 
     #[test]
@@ -335,12 +340,7 @@ mod tests {
             ("SOL-USDT-SWAP-trades.csv", "okx:SOL/USDT", "is a derivative"),
             ("SOL-USDT-SWAP-trades.csv", "okx-swap", "SOL/USDT"),
         ] {
-            let (venue, given) = source::read(source).unwrap();
-            let found = pair_or_error(pair_from_file_name(name, &venue, given.as_ref()));
-            assert!(
-                found == expected || expected.contains(' ') && found.contains(expected),
-                "{name}: {found}"
-            );
+            assert_reads(pair_from_file_name, name, source, expected);
         }
     }
 
@@ -362,12 +362,7 @@ mod tests {
             ("DOGE-USD_UM_XPERP", "okx", "is a derivative"),
             ("ETH-USDT-SWAP", "okx-swap:BTC/USDT", "not BTC/USDT"),
         ] {
-            let (venue, given) = source::read(source).unwrap();
-            let found = pair_or_error(pair_from_cell(cell, &venue, given.as_ref()));
-            assert!(
-                found == expected || expected.contains(' ') && found.contains(expected),
-                "{cell}: {found}"
-            );
+            assert_reads(pair_from_cell, cell, source, expected);
         }
     }
 }

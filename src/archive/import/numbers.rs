@@ -1,5 +1,6 @@
 //! Exact parsing of the numbers in imported files, without floating point.
 
+use crate::InvalidOption;
 use crate::file::SCALE;
 use serde::Serialize;
 use std::str::FromStr;
@@ -46,7 +47,7 @@ impl DecimalSign {
     pub(super) fn detect<'a>(
         cells: impl Iterator<Item = &'a str>,
         separator: Option<u8>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, &'a str> {
         let mut ambiguous = None;
         for cell in cells {
             let signs: Vec<char> = cell.chars().filter(|c| matches!(c, '.' | ',')).collect();
@@ -66,29 +67,24 @@ impl DecimalSign {
                 }
                 // A repeated character is the thousands separator. Of two different ones, the last is the decimal
                 // separator.
-                [first, .., last] if first == last => {
-                    if first == '.' {
-                        ','
-                    } else {
-                        '.'
-                    }
-                }
+                ['.', .., '.'] => ',',
+                [',', .., ','] => '.',
                 [.., last] => last,
             };
             return Ok(if shown == '.' { Self::Point } else { Self::Comma });
         }
-        ambiguous.map_or(Ok(Self::Point), |cell| Err(cell.trim().to_owned()))
+        ambiguous.map_or(Ok(Self::Point), |cell| Err(cell.trim()))
     }
 }
 
 impl FromStr for DecimalSign {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         match text {
             "." | "point" => Ok(Self::Point),
             "," | "comma" => Ok(Self::Comma),
-            _ => Err("write point or comma".to_owned()),
+            _ => Err(InvalidOption("write point or comma".to_owned())),
         }
     }
 }
@@ -224,6 +220,7 @@ mod tests {
     #[test]
     fn all_number_notations_parse_to_the_same_value() {
         use DecimalSign::{Comma, Point};
+        let units = |read: Result<ExactDecimal, _>| read.map(ExactDecimal::to_table_units);
         for (text, sign, value) in [
             ("45281.1", Point, 452_811 * ONE / 10),
             ("45,281.10", Point, 452_811 * ONE / 10),
@@ -236,11 +233,7 @@ mod tests {
             ("-.5", Point, -ONE / 2),
             ("0.0000000000000000019", Point, 1),
         ] {
-            assert_eq!(
-                ExactDecimal::read(text, sign).unwrap().to_table_units(),
-                Some(value),
-                "{text}"
-            );
+            assert_eq!(units(ExactDecimal::read(text, sign)), Ok(Some(value)), "{text}");
         }
         for text in
             ["", "-", ".", "1.2.3", "12,34.5", "1234,567", "1,23", "1,234 567", "x", "NaN", "0x1"]
@@ -248,28 +241,23 @@ mod tests {
             assert_eq!(ExactDecimal::read(text, Point), Err(NumberError::Malformed), "{text}");
         }
         assert_eq!(ExactDecimal::read_amount("1.70407E+12", Point), Err(NumberError::Lossy));
-        assert_eq!(
-            ExactDecimal::read_amount("2.5e+06", Point).unwrap().to_table_units(),
-            Some(2_500_000 * ONE)
-        );
-        assert_eq!(
-            ExactDecimal::read("99999999999999999999999", Point).unwrap().to_table_units(),
-            None
-        );
+        assert_eq!(units(ExactDecimal::read_amount("2.5e+06", Point)), Ok(Some(2_500_000 * ONE)));
+        assert_eq!(units(ExactDecimal::read("99999999999999999999999", Point)), Ok(None));
     }
 
     #[test]
     fn decimal_separator_is_detected_or_reported_as_ambiguous() {
         use DecimalSign::{Comma, Point};
-        let of =
-            |cells: &[&str], separator| DecimalSign::detect(cells.iter().copied(), Some(separator));
+        let of = |cells: &[&'static str], separator| {
+            DecimalSign::detect(cells.iter().copied(), Some(separator))
+        };
         assert_eq!(of(&["1.234", "0,5"], b';'), Ok(Comma));
         assert_eq!(of(&["1.234", "45281.1"], b';'), Ok(Point));
         assert_eq!(of(&["1.234.567"], b';'), Ok(Comma));
         assert_eq!(of(&["1,234.5"], b','), Ok(Point));
         assert_eq!(of(&["1.234"], b','), Ok(Point));
-        assert_eq!(of(&["12", "1.234", "1"], b';'), Err("1.234".to_owned()));
-        assert_eq!(of(&["1,234"], b','), Err("1,234".to_owned()));
+        assert_eq!(of(&["12", "1.234", "1"], b';'), Err("1.234"));
+        assert_eq!(of(&["1,234"], b','), Err("1,234"));
         assert_eq!(of(&["12"], b';'), Ok(Point));
     }
 

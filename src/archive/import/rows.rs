@@ -80,10 +80,8 @@ impl<'a> ImportReader<'a> {
             Body::Text(from) => {
                 let (mut from, mut first) =
                     (text::utf8(from).map_err(files::read_error)?, Vec::new());
-                from.by_ref()
-                    .take(SAMPLE_BYTES as u64)
-                    .read_to_end(&mut first)
-                    .map_err(files::read_error)?;
+                let sampled = from.by_ref().take(SAMPLE_BYTES as u64).read_to_end(&mut first);
+                sampled.map_err(files::read_error)?;
                 let found =
                     Dialect::detect(&first, first.len() < SAMPLE_BYTES, specified.separator)?;
                 let reader = dialect::reader(found.separator, &first);
@@ -103,11 +101,10 @@ impl<'a> ImportReader<'a> {
             }
         };
         let first = sample.first().map_or(&[][..], Vec::as_slice);
-        let columns = match &names {
+        let mut columns = match &names {
             Some(names) => Columns::from_header(names, first, specified.columns.as_ref())?,
             None => Columns::from_first_row(first, specified.columns.as_ref())?,
         };
-        let mut columns = columns;
         if specified.without_ids {
             columns.indexes.remove(&ColumnRole::Id);
         }
@@ -119,10 +116,9 @@ impl<'a> ImportReader<'a> {
         let decimal = match specified.decimal {
             Some(sign) => sign,
             None => DecimalSign::detect(numbers(), separator).map_err(|example| {
-                let reason = format!(
-                    "{} may have a thousands separator or a decimal separator",
-                    quoted(&example)
-                );
+                let cell = quoted(example);
+                let reason =
+                    format!("{cell} may have a thousands separator or a decimal separator");
                 ImportError::file(reason).hint("specify --decimal point or --decimal comma")
             })?,
         };
@@ -181,15 +177,11 @@ impl<'a> ImportReader<'a> {
             Some(names) => names[column].clone(),
             None => (column + 1).to_string(),
         };
+        let columns = self.role_columns.iter().map(|(role, at)| (role.as_str(), name(*at)));
         DetectedFormat {
             separator: self.separator.map(char::from),
             decimal: self.decimal,
-            columns: self
-                .columns
-                .indexes
-                .iter()
-                .map(|(role, at)| (role.as_str(), name(*at)))
-                .collect(),
+            columns: columns.collect(),
             unit: self.times.last_unit.map(super::times::TimestampUnit::as_str),
         }
     }
@@ -315,7 +307,7 @@ impl<'a> ImportReader<'a> {
                 return Err(ImportError::file(reason).hint("specify it: --source kraken:BTC/USD"));
             }
             (None, name) => name.parse::<VenueName>().map_err(|reason| {
-                ImportError::file(reason).hint("specify it for all rows: --source binance.com")
+                ImportError::file(reason.0).hint("specify it for all rows: --source binance.com")
             })?,
             (Some(specified), name) => match name.parse::<VenueName>() {
                 Ok(other)
@@ -323,9 +315,8 @@ impl<'a> ImportReader<'a> {
                         && !(instrument::is_derivative_venue(specified)
                             && specified.as_str().starts_with(other.as_str())) =>
                 {
-                    return Err(ImportError::file(format!(
-                        "its venue is {other}, not {specified}"
-                    )));
+                    let reason = format!("its venue is {other}, not {specified}");
+                    return Err(ImportError::file(reason));
                 }
                 _ => specified.clone(),
             },
@@ -344,11 +335,8 @@ impl<'a> ImportReader<'a> {
         if self.symbol.is_some() && instrument::is_derivative_venue(&venue) {
             let first = self.derivative.get_or_insert_with(|| of[1].clone());
             if *first != of[1] {
-                return Err(ImportError::file(format!(
-                    "its instrument is {}, not {}",
-                    quoted(&of[1]),
-                    quoted(first)
-                )));
+                let reason = format!("its instrument is {}, not {}", quoted(&of[1]), quoted(first));
+                return Err(ImportError::file(reason));
             }
         }
         if venue.as_str() == "coinbase" && self.has(ColumnRole::Side) && self.side.is_none() {

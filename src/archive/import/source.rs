@@ -1,5 +1,6 @@
 //! The source of imported trades: a venue and a pair.
 
+use crate::InvalidOption;
 use cryptorun_core::types::symbol::{Symbol, venue_alias};
 use std::fmt;
 use std::str::FromStr;
@@ -21,7 +22,7 @@ impl VenueName {
     }
 
     /// Parses a venue name in a query, where `binance` means Binance.US, as it does in the tables.
-    pub fn parse_in_query(text: &str) -> Result<Self, String> {
+    pub fn parse_in_query(text: &str) -> Result<Self, InvalidOption> {
         if text.trim().eq_ignore_ascii_case("binance") { "binance.us" } else { text }.parse()
     }
 
@@ -31,19 +32,17 @@ impl VenueName {
 }
 
 impl FromStr for VenueName {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         let name = text.trim().to_ascii_lowercase();
-        let name = match name.as_str() {
-            // binance.com and Binance.US have separate trade ids. The live feed is Binance.US.
-            "binance" => {
-                return Err("binance is two venues: write binance.com or binance.us".to_owned());
-            }
-            other => venue_alias(other),
-        };
-        let wrong = || format!("{} is not a venue's name, such as kraken", super::quoted(text));
-        Self::exact(name).ok_or_else(wrong)
+        // binance.com and Binance.US have separate trade ids. The live feed is Binance.US.
+        if name == "binance" {
+            let message = "binance is two venues: write binance.com or binance.us";
+            return Err(InvalidOption(message.to_owned()));
+        }
+        let message = || format!("{} is not a venue's name, such as kraken", super::quoted(text));
+        Self::exact(venue_alias(&name)).ok_or_else(|| InvalidOption(message()))
     }
 }
 
@@ -54,10 +53,10 @@ impl fmt::Display for VenueName {
 }
 
 /// Parses `VENUE:BASE/QUOTE`, such as `kraken:BTC/USD`, or a venue alone.
-pub fn read(text: &str) -> Result<(VenueName, Option<Symbol>), String> {
+pub fn read(text: &str) -> Result<(VenueName, Option<Symbol>), InvalidOption> {
     let (venue, symbol) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
-    let symbol = symbol.map(|it| it.parse::<Symbol>().map_err(|error| error.to_string()));
-    Ok((venue.parse()?, symbol.transpose()?))
+    let symbol = symbol.map(str::parse::<Symbol>).transpose();
+    Ok((venue.parse()?, symbol.map_err(|error| InvalidOption(error.to_string()))?))
 }
 
 #[cfg(test)]
@@ -66,7 +65,8 @@ mod tests {
 
     #[test]
     fn binance_com_and_binance_us_are_never_confused() {
-        assert!(read("binance:BTC/USDT").unwrap_err().contains("binance.com or binance.us"));
+        let ambiguous = read("binance:BTC/USDT").unwrap_err();
+        assert!(ambiguous.to_string().contains("binance.com or binance.us"));
         assert_eq!(read("Binance.US").unwrap().0.as_str(), "binance");
         assert_eq!(read("binance.com:btcusdt").unwrap().1.unwrap().as_str(), "BTC/USDT");
         assert!(read("../x:BTC/USD").is_err() && read("kraken:BTC").is_err());

@@ -16,12 +16,8 @@ fn options_for(source: &str) -> ImportOptions {
     ImportOptions { venue: Some(venue), symbol, ..ImportOptions::default() }
 }
 
-fn read(
-    text: &str,
-    name: &str,
-    import_options: &ImportOptions,
-) -> Result<Vec<TableTrade>, ImportError> {
-    let rows = ImportReader::open(Body::Text(Box::new(text.as_bytes())), name, import_options)?;
+fn read(text: &str, name: &str, options: &ImportOptions) -> Result<Vec<TableTrade>, ImportError> {
+    let rows = ImportReader::open(Body::Text(Box::new(text.as_bytes())), name, options)?;
     rows.map(|row| row.map(|ImportRow { trade, .. }| trade)).collect()
 }
 
@@ -35,51 +31,28 @@ fn exchange_downloads_are_read_unmodified() {
     let of = |venue: &'static str, trade: TableTrade| TableTrade { venue: venue.into(), ..trade };
     let (price, quantity) = (45_281 * ONE + ONE / 10, ONE / 200);
     let sold = trade(7, AT, price, quantity, Taker::Sell);
-    let cases = [
-        // Kraken's history.
-        (
-            "1767323045,45281.1,0.005\n",
-            "XBTUSD.csv",
-            "kraken",
-            trade(0, AT, price, quantity, Taker::Unknown),
-        ),
-        // Binance's `trades` and `aggTrades`, in ms before 2025 and in µs since.
-        (
-            "7,45281.10000000,0.00500000,226.40,1767323045000,True,True\n",
-            "BTCUSD-trades-2026-01.csv",
-            "binance.com",
-            of("binance.com", sold.clone()),
-        ),
-        (
-            "7,45281.1,0.005,11,12,1767323045000000,true,true\n",
-            "BTCUSD-aggTrades-2026-01.csv",
-            "binance.us",
-            of("binance", sold.clone()),
-        ),
-        (
-            "agg_trade_id,price,quantity,first_trade_id,last_trade_id,transact_time,is_buyer_maker\n7,45281.1,0.005,11,12,1767323045000,true\n",
-            "BTCUSD.csv",
-            "binance.com",
-            of("binance.com", sold.clone()),
-        ),
-        // Tardis has a named column for every field.
-        (
-            "exchange,symbol,timestamp,local_timestamp,id,side,price,amount\nkraken,XBT/USD,1767323045000000,1767323045100000,7,sell,45281.1,0.005\n",
-            "x.csv",
-            "kraken",
-            sold.clone(),
-        ),
-        // CryptoDataDownload puts a URL line above the header.
-        (
-            "https://www.CryptoDataDownload.com\nunix,date,symbol,tradeid,side,price,amount\n1767323045,2026-01-02 03:04:05,BTC/USD,7,SELL,45281.1,0.005\n",
-            "x.csv",
-            "kraken",
-            sold.clone(),
-        ),
-    ];
-    for (text, name, source, wanted) in cases {
-        assert_eq!(read(text, name, &options_for(source)).as_deref(), Ok(&[wanted][..]), "{text}");
-    }
+    let reads = |text, name, source, wanted: &TableTrade| {
+        assert_eq!(read(text, name, &options_for(source)), Ok(vec![wanted.clone()]), "{text}");
+    };
+    // Kraken's history.
+    let without_id = trade(0, AT, price, quantity, Taker::Unknown);
+    reads("1767323045,45281.1,0.005\n", "XBTUSD.csv", "kraken", &without_id);
+    // Binance's `trades` and `aggTrades`, in ms before 2025 and in µs since.
+    let text = "7,45281.10000000,0.00500000,226.40,1767323045000,True,True\n";
+    reads(text, "BTCUSD-trades-2026-01.csv", "binance.com", &of("binance.com", sold.clone()));
+    let text = "7,45281.1,0.005,11,12,1767323045000000,true,true\n";
+    reads(text, "BTCUSD-aggTrades-2026-01.csv", "binance.us", &of("binance", sold.clone()));
+    let text = "agg_trade_id,price,quantity,first_trade_id,last_trade_id,transact_time,is_buyer_maker\n\
+                7,45281.1,0.005,11,12,1767323045000,true\n";
+    reads(text, "BTCUSD.csv", "binance.com", &of("binance.com", sold.clone()));
+    // Tardis has a named column for every field.
+    let text = "exchange,symbol,timestamp,local_timestamp,id,side,price,amount\n\
+                kraken,XBT/USD,1767323045000000,1767323045100000,7,sell,45281.1,0.005\n";
+    reads(text, "x.csv", "kraken", &sold);
+    // CryptoDataDownload puts a URL line above the header.
+    let text = "https://www.CryptoDataDownload.com\nunix,date,symbol,tradeid,side,price,amount\n\
+                1767323045,2026-01-02 03:04:05,BTC/USD,7,SELL,45281.1,0.005\n";
+    reads(text, "x.csv", "kraken", &sold);
     // Coinbase's own files give the maker's side.
     let text = "trade_id,side,size,price,time\n7,buy,0.005,45281.1,2026-01-02T03:04:05Z\n";
     let mut of_coinbase = options_for("coinbase:BTC/USD");
@@ -138,68 +111,36 @@ fn all_csv_dialects_give_the_same_trades() {
 
 #[test]
 fn invalid_input_is_rejected_with_line_and_hint() {
-    let names = "id,time,price,amount\n";
-    let row = "1,1767323045,45281.1,0.005\n";
-    for (text, line, reason, hint) in [
-        ("", None, "it is empty", None),
-        ("time,open,high,low,close,volume\n1767323045,1,1,1,1,1\n", None, "candles", None),
-        (
-            "time,price,amount,volume\n1767323045,1,1,1\n",
-            None,
-            "may both be the quantity",
-            Some("--columns"),
-        ),
-        ("1767323045,1,1,1,1\n", None, "no time column found among '1'", Some("--columns")),
-        (
-            "time,what,amount\n1767323045,1,1\n",
-            None,
-            "no price column found among",
-            Some("--columns"),
-        ),
-        (
-            "time;price;amount\n1767323045;1.234;12\n",
-            None,
-            "may have a thousands separator",
-            Some("--decimal"),
-        ),
-        (&format!("{names}{row}{row}1,1767323045,45281.1\n"), Some(4), "3 columns, not 4", None),
-        (
-            &format!("{names}{row}\n\n{row}1,1767323045,x,1\n"),
-            Some(6),
-            "price 'x' is not a number",
-            None,
-        ),
-        ("time,price,amount,side\n1767323045,1.5,-1,buy\n", Some(2), "is negative", None),
-        (
-            &format!("{names}9f1c,1767323045,1,1\n"),
-            Some(2),
-            "not a trade id",
-            Some("--without-ids"),
-        ),
-        ("time,price,amount\n2026-01-02 03:04:05,1.5,1\n", Some(2), "no time zone", Some("--zone")),
-        (
-            "time,price,amount\n01/02/2026 03:04:05Z,1.5,1\n",
-            Some(2),
-            "the day or with the month",
-            Some("--dates"),
-        ),
-        ("time,price,amount,side\n1767323045,1.5,1,bid\n", Some(2), "neither buy nor sell", None),
-        (
-            "time,price,amount,symbol\n1767323045,1.5,1,ETH/USD\n",
-            Some(2),
-            "ETH/USD, not BTC/USD",
-            None,
-        ),
-    ] {
+    let rejects = |text: &str, line, reason, hint| {
         for text in [text.to_owned(), text.replace('\n', "\r\n")] {
             let refused = read(&text, "x.csv", &options_for("kraken:BTC/USD")).unwrap_err();
             assert!(refused.reason.contains(reason), "{text}: {refused}");
             assert_eq!(refused.line, line, "{text}: {refused}");
-            assert!(
-                refused.hint.clone().unwrap_or_default().contains(hint.unwrap_or_default()),
-                "{refused:?}"
-            );
+            assert!(refused.hint.as_deref().unwrap_or("").contains(hint), "{refused:?}");
         }
+    };
+    rejects("", None, "it is empty", "");
+    rejects("time,open,high,low,close,volume\n1767323045,1,1,1,1,1\n", None, "candles", "");
+    let two_quantities = "time,price,amount,volume\n1767323045,1,1,1\n";
+    rejects(two_quantities, None, "may both be the quantity", "--columns");
+    rejects("1767323045,1,1,1,1\n", None, "no time column found among '1'", "--columns");
+    rejects("time,what,amount\n1767323045,1,1\n", None, "no price column found among", "--columns");
+    let ambiguous = "time;price;amount\n1767323045;1.234;12\n";
+    rejects(ambiguous, None, "may have a thousands separator", "--decimal");
+
+    let (header, row) = ("id,time,price,amount\n", "1,1767323045,45281.1,0.005\n");
+    rejects(&format!("{header}{row}{row}1,1767323045,45281.1\n"), Some(4), "3 columns, not 4", "");
+    let after_blank_lines = format!("{header}{row}\n\n{row}1,1767323045,x,1\n");
+    rejects(&after_blank_lines, Some(6), "price 'x' is not a number", "");
+    for (text, reason, hint) in [
+        ("time,price,amount,side\n1767323045,1.5,-1,buy\n", "is negative", ""),
+        ("id,time,price,amount\n9f1c,1767323045,1,1\n", "not a trade id", "--without-ids"),
+        ("time,price,amount\n2026-01-02 03:04:05,1.5,1\n", "no time zone", "--zone"),
+        ("time,price,amount\n01/02/2026 03:04:05Z,1.5,1\n", "the day or with the month", "--dates"),
+        ("time,price,amount,side\n1767323045,1.5,1,bid\n", "neither buy nor sell", ""),
+        ("time,price,amount,symbol\n1767323045,1.5,1,ETH/USD\n", "ETH/USD, not BTC/USD", ""),
+    ] {
+        rejects(text, Some(2), reason, hint);
     }
     let without_source =
         read("1767323045,1.5,1\n", "trades.csv", &ImportOptions::default()).unwrap_err();
@@ -250,17 +191,11 @@ fn no_row_is_dropped_silently() {
     let count =
         |text: &str| read(text, "x.csv", &options).map(|rows| rows.len()).map_err(|it| it.reason);
     let row = "10,12.5,2,25.0,1690000000000,True\n";
-    assert_eq!(
-        count(&format!("{row}{row}id,price,qty,quote_qty,time,is_buyer_maker\n{row}")),
-        Ok(3)
-    );
+    let late_header = format!("{row}{row}id,price,qty,quote_qty,time,is_buyer_maker\n{row}");
+    assert_eq!(count(&late_header), Ok(3));
     assert_eq!(count("1690000000,12.5,1,\n1690000001,12.5,1,\n"), Ok(2));
-    assert_eq!(
-        count(
-            "trade_id/成交id,size/数量,price/价格,created_time/成交时间\n5,3,12.5,1690000000000\n"
-        ),
-        Ok(1)
-    );
+    let header = "trade_id/成交id,size/数量,price/价格,created_time/成交时间";
+    assert_eq!(count(&format!("{header}\n5,3,12.5,1690000000000\n")), Ok(1));
     let noted = |note: &str| {
         format!(
             "time,price,qty,note\n1690000000,12.5,1,ok\n1690000001,12.5,1,{note}\n1690000002,12.5,1,ok\n"

@@ -18,15 +18,8 @@ pub(super) fn utf8<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a
         _ => (0, None),
     };
     let all = Cursor::new(first.split_off(skip)).chain(from);
-    Ok(match big_endian {
-        None => Box::new(all),
-        Some(big_endian) => Box::new(Utf16 {
-            from: all,
-            big_endian,
-            out: Cursor::default(),
-            pending_surrogate: None,
-        }),
-    })
+    let Some(big_endian) = big_endian else { return Ok(Box::new(all)) };
+    Ok(Box::new(Utf16 { from: all, big_endian, out: Cursor::default(), pending_surrogate: None }))
 }
 
 struct Utf16<R> {

@@ -6,6 +6,7 @@
 
 use super::ImportOptions;
 use super::numbers::{DecimalSign, ExactDecimal, NumberError};
+use crate::InvalidOption;
 use cryptorun_core::types::time::WallTime;
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
@@ -44,12 +45,12 @@ impl TimestampUnit {
 }
 
 impl FromStr for TimestampUnit {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         let named = |(unit, ..): &(Self, u32, u32)| unit.as_str() == text.replace("us", "µs");
         let found = Self::ALL.into_iter().find(named).map(|(unit, ..)| unit);
-        found.ok_or_else(|| "write s, ms, us or ns".to_owned())
+        found.ok_or_else(|| InvalidOption("write s, ms, us or ns".to_owned()))
     }
 }
 
@@ -68,9 +69,9 @@ impl Zone {
 }
 
 impl FromStr for Zone {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         let text = text.trim();
         if ["", "Z", "UTC", "GMT"].iter().any(|utc| utc.eq_ignore_ascii_case(text)) {
             return Ok(Self(TimeZone::UTC));
@@ -85,9 +86,8 @@ impl FromStr for Zone {
             // Abbreviations such as CET or EST are ambiguous.
             _ => TimeZone::get(text).ok().filter(|_| text.contains('/')),
         };
-        zone.map(Self).ok_or_else(|| {
-            "write UTC, an offset such as +01:00, or a name such as Europe/Berlin".to_owned()
-        })
+        let hint = "write UTC, an offset such as +01:00, or a name such as Europe/Berlin";
+        zone.map(Self).ok_or_else(|| InvalidOption(hint.to_owned()))
     }
 }
 
@@ -98,13 +98,13 @@ pub enum DayOrder {
 }
 
 impl FromStr for DayOrder {
-    type Err = String;
+    type Err = InvalidOption;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidOption> {
         match text {
             "day-first" => Ok(Self::DayFirst),
             "month-first" => Ok(Self::MonthFirst),
-            _ => Err("write day-first or month-first".to_owned()),
+            _ => Err(InvalidOption("write day-first or month-first".to_owned())),
         }
     }
 }
@@ -133,19 +133,17 @@ pub enum TimeError {
 
 impl TimeError {
     pub(super) fn hint(self) -> Option<&'static str> {
-        match self {
-            Self::NoZone => Some("specify it: --zone UTC, --zone +01:00 or --zone Europe/Berlin"),
+        Some(match self {
+            Self::NoZone => "specify it: --zone UTC, --zone +01:00 or --zone Europe/Berlin",
             Self::Future => {
-                Some("check the column and its meaning: --columns, --unit, --zone or --dates")
+                "check the column and its meaning: --columns, --unit, --zone or --dates"
             }
-            Self::ClockChange => Some("export the times in UTC or with their offsets"),
-            Self::AmbiguousDayOrder => {
-                Some("specify it: --dates day-first, or --dates month-first")
-            }
-            Self::NoUnit => Some("if it is a time, specify its unit: --unit s"),
-            Self::Lossy => Some("export it again, with that column as text"),
-            Self::Malformed | Self::DateWithoutTime | Self::OutOfRange => None,
-        }
+            Self::ClockChange => "export the times in UTC or with their offsets",
+            Self::AmbiguousDayOrder => "specify it: --dates day-first, or --dates month-first",
+            Self::NoUnit => "if it is a time, specify its unit: --unit s",
+            Self::Lossy => "export it again, with that column as text",
+            Self::Malformed | Self::DateWithoutTime | Self::OutOfRange => return None,
+        })
     }
 }
 
@@ -355,11 +353,8 @@ mod tests {
         }
         times.zone = Some("+01:00".parse().unwrap());
         assert_eq!(times.read("2026-01-02 04:04:05.123456"), Ok(AT));
-        assert_eq!(
-            times.read("2026-01-02 03:04:05.123456Z"),
-            Ok(AT),
-            "an explicit zone overrides --zone"
-        );
+        let explicit = times.read("2026-01-02 03:04:05.123456Z");
+        assert_eq!(explicit, Ok(AT), "an explicit zone overrides --zone");
         assert_eq!(times.read("1/1/2026 12:00 AM"), times.read("2025-12-31T23:00Z"));
         times.zone = Some("Europe/Berlin".parse().unwrap());
         assert_eq!(times.read("2026-01-02 04:04:05.123456"), Ok(AT));
