@@ -6,7 +6,7 @@
 //! The simulator (`cryptorun-chaos detect`) covers many more runs, and the faults that take too long to cause here.
 
 use crate::Arguments;
-use crate::random_faults::time_shim::TimeShim;
+use crate::world::time_shim::TimeShim;
 use crate::venue::Venue;
 use crate::verdict::Verdicts;
 use crate::world::{LabConfig, POLL_INTERVAL, RECOVERY_TIMEOUT, ScenarioError, World, now, since};

@@ -3,22 +3,16 @@
 //!
 //! Rows share a lab until one fails. Shipped alerts have their own table in `config/prometheus/alerts.test.yaml`.
 
-mod candles;
-mod indicator;
-mod network;
-mod table;
-mod tables;
-mod trial;
-
 use crate::Arguments;
+use crate::faults::indicator;
 use crate::judge;
-use crate::random_faults::time_shim::TimeShim;
+use crate::world::time_shim::TimeShim;
 use crate::verdict::Verdicts;
 use crate::world::{LabConfig, ScenarioError, World};
 use cryptorun_lab::demo::layout::Lab;
 use std::rc::Rc;
-use table::{ROWS, Row};
-use trial::Trial;
+use crate::faults::table::{ROWS, Row};
+use crate::faults::trial::Trial;
 
 const NAME: &str = "indicators";
 

@@ -8,6 +8,7 @@ mod candle_check;
 mod day_two;
 mod diagnosis;
 mod drain;
+mod faults;
 mod feeds;
 mod history;
 mod indicators;

@@ -6,13 +6,8 @@
 
 mod approvers;
 mod clients;
-mod disks;
 mod final_checks;
-mod holders;
-mod inject;
-mod kind;
-mod outages;
-pub mod time_shim;
+pub mod holders;
 
 use crate::Arguments;
 use crate::judge;
@@ -26,16 +21,16 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::{Lab, REGIONS};
 use cryptorun_lab::netns::{self, Namespaces};
 use cryptorun_platform::random::{Random, SeededRandom};
-use disks::Disks;
+use crate::world::disks::Disks;
 use futures_util::future::join_all;
 use holders::LeaseObserver;
-use inject::{InjectionResult, Injector};
-use kind::{FaultKind, Requirement};
-use outages::OutageLog;
+use crate::faults::effects::{InjectionResult, Injector};
+use crate::faults::kind::{FaultKind, Requirement};
+use crate::world::outages::OutageLog;
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use time_shim::TimeShim;
+use crate::world::time_shim::TimeShim;
 
 /// A short batch interval, so that every injection overlaps some batches.
 const SEAL_EVERY: &str = "2000ms";

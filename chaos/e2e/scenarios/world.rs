@@ -1,5 +1,9 @@
 //! Starts, inspects and stops the lab (a local three-region cluster) that a scenario runs against.
 
+pub mod disks;
+pub mod outages;
+pub mod time_shim;
+
 use crate::Arguments;
 use crate::verdict::Verdicts;
 use cryptorun_core::model::promotion::{PromotionId, State};

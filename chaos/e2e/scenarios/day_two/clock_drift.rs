@@ -3,7 +3,7 @@
 use super::RunbookRunner;
 use crate::Arguments;
 use crate::judge;
-use crate::random_faults::time_shim::TimeShim;
+use crate::world::time_shim::TimeShim;
 use crate::verdict::Verdicts;
 use crate::world::{LabConfig, ScenarioError, World};
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};

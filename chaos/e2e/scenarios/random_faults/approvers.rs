@@ -1,7 +1,7 @@
 //! Simulated on-call users who approve every waiting promotion, so that an unjustified request is executed and
 //! detected.
 
-use super::outages::OutageLog;
+use crate::world::outages::OutageLog;
 use crate::world::World;
 use cryptorun_core::model::promotion::{PromotionId, State};
 use cryptorun_core::model::users::Actor;

@@ -4,7 +4,7 @@
 //! Spans are polled continuously, because a killed worker loses its own. After an expired lease the gap must be at
 //! least the guard interval. After a released lease the next holder may start at once, but must not overlap.
 
-use super::time_shim::TimeShim;
+use crate::world::time_shim::TimeShim;
 use crate::verdict::Verdicts;
 use crate::world::{ScenarioError, World, now, warm_eu};
 use cryptorun_core::model::scope::ScopeId;

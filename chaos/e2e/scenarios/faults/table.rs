@@ -2,7 +2,7 @@
 
 use super::indicator::Indicator::{self, Breach, Command, Errors, Fails, Slo};
 use super::trial::Trial;
-use super::{candles, network, tables};
+use super::{cold, network, warm};
 use crate::world::ScenarioError;
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::scope::Tier;
@@ -89,89 +89,89 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "symbol left out of the holder's cold scope",
         indicators: &[Fails(Check::Coverage), Errors("coverage"), Command(&["data", "coverage"])],
-        inject: step!(tables::omit_symbol),
-        remove: step!(tables::restore_symbol),
+        inject: step!(cold::omit_symbol),
+        remove: step!(cold::restore_symbol),
         ..COLD
     },
     Row {
         name: "import while the followers are down",
-        inject: step!(tables::import_without_followers),
-        verify: step!(tables::import_survives_failover),
+        inject: step!(cold::import_without_followers),
+        verify: step!(cold::import_survives_failover),
         ..COLD
     },
     Row {
         name: "read-only holder",
         watched: Role::Holder,
         indicators: &[Fails(Check::Writable), Command(&["replication", "status", "--check"])],
-        inject: step!(tables::block_writes),
-        remove: step!(tables::fail_over_and_unblock),
+        inject: step!(cold::block_writes),
+        remove: step!(cold::fail_over_and_unblock),
         ..COLD
     },
     Row {
         name: "flipped bit in a Parquet file",
         indicators: &[Fails(Check::Files), Errors("corrupt"), Slo(Objective::Integrity)],
-        inject: step!(tables::flip_bit),
+        inject: step!(cold::flip_bit),
         ..COLD
     },
     Row {
         name: "flipped bit in a table's log",
         indicators: &[Fails(Check::Storage)],
-        inject: step!(tables::flip_bit_in_log),
+        inject: step!(cold::flip_bit_in_log),
         ..COLD
     },
     Row {
         name: "flipped bit in the event log",
         indicators: &[Fails(Check::EventLog)],
-        inject: step!(tables::flip_bit_in_event_log),
+        inject: step!(cold::flip_bit_in_event_log),
         // This lab has no hot scope, so the worker's first scope reports the check.
         ..WARM
     },
     Row {
         name: "file lost everywhere and marked lost",
         indicators: &[Fails(Check::Files), Slo(Objective::Integrity), Command(&["cold", "ls"])],
-        inject: step!(tables::delete_everywhere),
-        remove: step!(tables::mark_lost),
+        inject: step!(cold::delete_everywhere),
+        remove: step!(cold::mark_lost),
         ..COLD
     },
     Row {
         name: "edited replica, then a switchover to it",
         indicators: &[Fails(Check::Structure), Errors("corrupt")],
-        inject: step!(candles::edit_and_switch_over),
-        verify: step!(candles::check_restored),
+        inject: step!(warm::edit_and_switch_over),
+        verify: step!(warm::check_restored),
         ..WARM
     },
     Row {
         name: "truncated row",
         indicators: &[Fails(Check::Schema), Errors("schema")],
-        inject: step!(candles::truncate),
-        verify: step!(candles::check_restored),
+        inject: step!(warm::truncate),
+        verify: step!(warm::check_restored),
         ..WARM
     },
     Row {
         name: "plausible wrong row in one copy",
         indicators: &[Fails(Check::Digest), Errors("digest")],
-        inject: step!(candles::forge_in_replica),
-        verify: step!(candles::check_restored),
+        inject: step!(warm::forge_in_replica),
+        verify: step!(warm::check_restored),
         ..WARM
     },
     Row {
         name: "store rejects records",
         indicators: &[Fails(Check::Chain), Errors("chain"), Command(&["data", "checks"])],
-        inject: step!(candles::reject_inserts),
-        remove: step!(candles::accept_inserts),
+        inject: step!(warm::reject_inserts),
+        remove: step!(warm::accept_inserts),
         ..WARM
     },
     Row {
         name: "readers miss the cache",
         indicators: &[Slo(Objective::CacheHits)],
-        inject: step!(candles::read_absent_symbol),
-        remove: step!(candles::read_recent),
+        inject: step!(warm::read_absent_symbol),
+        remove: step!(warm::read_recent),
         ..WARM
     },
-    Row { name: "data folder emptied", inject: step!(candles::empty_data_folder), ..WARM },
+    Row { name: "data folder emptied", inject: step!(warm::empty_data_folder), ..WARM },
     Row {
         name: "primary restarted with an empty disk",
-        inject: step!(candles::wipe_holder),
+        inject: step!(warm::wipe_holder),
         ..WARM
     },
     Row {
@@ -217,9 +217,9 @@ pub const ROWS: &[Row] = &[
             Errors("cache"),
             Errors("anomaly"),
         ],
-        inject: step!(candles::forge_everywhere),
-        remove: step!(candles::undo_everywhere),
-        verify: step!(candles::check_restored),
+        inject: step!(warm::forge_everywhere),
+        remove: step!(warm::undo_everywhere),
+        verify: step!(warm::check_restored),
         all_venues: true,
         ..WARM
     },

@@ -1,10 +1,10 @@
 //! Runs one row of the fault table on a lab, and provides the operations that the faults share.
 
-use super::candles::EditedCandle;
+use super::warm::EditedCandle;
 use super::indicator::{Indicator, Reading, error_counts};
 use super::table::{Role, Row, Step};
 use crate::candle_check::{check_trades_counted_once, minute};
-use crate::random_faults::time_shim::TimeShim;
+use crate::world::time_shim::TimeShim;
 use crate::reader::Reader;
 use crate::stored;
 use crate::verdict::Verdicts;

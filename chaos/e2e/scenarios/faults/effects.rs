@@ -2,11 +2,11 @@
 //!
 //! Every injection returns evidence of its effect, because a fault without an effect tests nothing.
 
-use super::disks::{Disk, Disks};
-use super::holders::LeaseObserver;
+use crate::world::disks::{Disk, Disks};
+use crate::random_faults::holders::LeaseObserver;
 use super::kind::FaultKind;
-use super::outages::OutageLog;
-use super::time_shim::TimeShim;
+use crate::world::outages::OutageLog;
+use crate::world::time_shim::TimeShim;
 use crate::world::{POLL_INTERVAL, ScenarioError, World, now, since, sleep_until_elapsed};
 use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::model::report::DiskState;
