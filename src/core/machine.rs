@@ -54,7 +54,7 @@ pub use sessions::MAX_STALLED_RENEWALS;
 
 use crate::model::audit::{AuditEntry, AuditHead, Mark};
 use crate::model::break_glass::BrokenGlass;
-use crate::model::command::{Command, CommandResult, Entry, Initialize, Outcome, codec};
+use crate::model::command::{Command, CommandResult, Entry, Found, Initialize, Outcome, codec};
 use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
 use crate::model::drain::Drain;
 use crate::model::incident::IncidentRecord;
@@ -74,6 +74,7 @@ use crate::types::feature::COMMAND_ENCODING_SINCE;
 use crate::types::name::Name;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::{LogTime, Millis, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -173,12 +174,17 @@ impl ApplyContext<'_> {
         self.directives_changed = true;
     }
 
+    /// Returns the refusal of an actor that lacks a role.
+    fn not_allowed(&self, role: Role) -> Refusal {
+        Refusal::NotAllowed { who: self.actor.to_string(), role }
+    }
+
     /// Returns the user who proposed the entry, and refuses any other actor. Does not check the role: `needs` only
     /// appears in the refusal.
     fn require_user(&self, needs: Role) -> Result<OperatorId, Refusal> {
         match self.actor {
             Actor::Person(id) => Ok(id.clone()),
-            other => Err(Refusal::NotAllowed { who: other.to_string(), role: needs }),
+            _ => Err(self.not_allowed(needs)),
         }
     }
 
@@ -186,7 +192,7 @@ impl ApplyContext<'_> {
     fn require_controller(&self) -> Result<(), Refusal> {
         match self.actor {
             Actor::Controller => Ok(()),
-            other => Err(Refusal::NotAllowed { who: other.to_string(), role: Role::Admin }),
+            _ => Err(self.not_allowed(Role::Admin)),
         }
     }
 }
@@ -334,11 +340,9 @@ impl Machine {
             _ => {}
         }
         let Some(cluster) = &self.cluster else { return Err(Refusal::NotFounded) };
-        if command.min_cluster_version() > cluster.version {
-            return Err(Refusal::Version {
-                needs: command.min_cluster_version(),
-                has: cluster.version,
-            });
+        let (needs, has) = (command.min_cluster_version(), cluster.version);
+        if needs > has {
+            return Err(Refusal::Version { needs, has });
         }
         match command {
             Command::Found(found) => self.create_cluster(context, found),
@@ -402,11 +406,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    fn create_cluster(
-        &mut self,
-        context: &mut ApplyContext,
-        found: &crate::model::command::Found,
-    ) -> CommandResult {
+    fn create_cluster(&mut self, context: &mut ApplyContext, found: &Found) -> CommandResult {
         if let Some(cluster) = &self.cluster {
             return Err(Refusal::AlreadyFounded { id: cluster.id });
         }
@@ -479,10 +479,9 @@ impl Machine {
 
     /// Returns the scope, or a refusal that lists the known scopes.
     fn scope(&self, id: &ScopeId) -> Result<&Scope, Refusal> {
-        self.scopes.get(id).ok_or_else(|| {
-            let known: Vec<String> = self.scopes.keys().map(ToString::to_string).collect();
-            Refusal::NoScope { scope: id.clone(), known: known.join(", ") }
-        })
+        let unknown =
+            || Refusal::NoScope { scope: id.clone(), known: comma_list(self.scopes.keys()) };
+        self.scopes.get(id).ok_or_else(unknown)
     }
 
     /// Modifies a scope, and marks the workers' directives as changed.

@@ -7,6 +7,7 @@ pub mod decimal;
 pub mod feature;
 pub mod link_stats;
 pub mod name;
+pub mod parse;
 pub mod position;
 pub mod quality;
 pub mod region;

@@ -144,7 +144,7 @@ pub struct WhoAmI {
     pub rules: Vec<RuleId>,
     /// The node's clock. An older program sends none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub wall: Option<crate::types::time::WallTime>,
+    pub wall: Option<WallTime>,
 }
 
 /// An error in RFC 9457 format.

@@ -18,8 +18,8 @@ pub fn try_command(machine: &Machine, actor: &Actor, command: Command) -> Comman
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::world::{World, warm};
-    use crate::model::command::{Outcome, ProposeRules, RequestPromotion};
+    use crate::machine::tests::world::{World, promotion_request, warm};
+    use crate::model::command::{Outcome, ProposeRules};
     use crate::model::promotion::{Kind, PromotionId};
     use crate::model::refusal::Refusal;
     use crate::model::rules::Change;
@@ -30,16 +30,7 @@ mod tests {
     fn dry_run_returns_the_real_response_and_changes_nothing() {
         let mut world = World::current(Mode::Approve);
         let to = "us-west-2";
-        let request = || {
-            Command::RequestPromotion(RequestPromotion {
-                kind: Kind::Switchover,
-                scope: warm(),
-                from: None,
-                to: to.into(),
-                reason: None,
-                plan: None,
-            })
-        };
+        let request = || promotion_request(Kind::Switchover, to, None);
         let at = |span| {
             let change =
                 Change::Switchover { scope: warm(), to: to.into(), at: world.wall() + span };
@@ -50,19 +41,15 @@ mod tests {
         let before = world.machine.clone();
         let first = Ok(Outcome::Promotion { id: PromotionId(1), people_missing: 1 });
         assert_eq!(try_command(&world.machine, &ana, request()), first);
-        assert!(matches!(
-            try_command(&world.machine, &guest, request()),
-            Err(Refusal::NotAllowed { .. })
-        ));
+        let response = try_command(&world.machine, &guest, request());
+        assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
         assert!(
             try_command(&world.machine, &ana, over).unwrap_err().to_string().contains("is over")
         );
         assert!(try_command(&world.machine, &ana, later).is_ok());
         assert!(world.machine == before);
         world.switchover(to);
-        assert!(matches!(
-            try_command(&world.machine, &ana, request()),
-            Err(Refusal::AlreadyAsked { .. })
-        ));
+        let response = try_command(&world.machine, &ana, request());
+        assert!(matches!(response, Err(Refusal::AlreadyAsked { .. })));
     }
 }

@@ -1,9 +1,8 @@
 //! Explains a move: which kind of promotion is allowed to a target, what blocks it, and when it becomes possible.
 
-use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest};
-use crate::machine::diagnose;
 use crate::machine::silence::Silence;
+use crate::machine::{Machine, diagnose};
 use crate::model::decision::{Choice, Decision, PredicateName};
 use crate::model::promotion::{Kind, Promotion, PromotionId, State};
 use crate::model::refusal::Refusal;
@@ -37,13 +36,7 @@ pub fn explain(
     to: &RegionName,
     by: Option<OperatorId>,
 ) -> Result<MoveExplanation, Refusal> {
-    let request = |kind, promotion| MoveRequest {
-        kind,
-        scope: scope.clone(),
-        to: to.clone(),
-        by: by.clone().into(),
-        promotion,
-    };
+    let request = |kind| MoveRequest::new(kind, scope, to, by.clone().into());
     let waiting = machine
         .open_promotions()
         .find(|p| p.state == State::Waiting && p.scope == *scope && p.to == *to);
@@ -53,20 +46,15 @@ pub fn explain(
         let command = (decision.choice != Choice::Refuse && can_approve)
             .then(|| format!("cryptorun replication approve {}", promotion.id));
         let (waiting, silence) = (Some(promotion.id), Silence::of(machine, promotion));
-        return Ok(MoveExplanation {
-            decision,
-            waiting,
-            command,
-            time_until_allowed: None,
-            silence,
-        });
+        let time_until_allowed = None;
+        return Ok(MoveExplanation { decision, waiting, command, time_until_allowed, silence });
     }
     let first = decide::applicable_kind(machine, scope, to);
     let mut kinds = vec![first];
     kinds.extend(Kind::ALL.into_iter().filter(|kind| *kind != first));
     let mut decisions = Vec::new();
     for kind in kinds {
-        decisions.push(decide::decide(machine, &request(kind, None))?);
+        decisions.push(decide::decide(machine, &request(kind))?);
     }
     let open = decisions.iter().position(|d| d.choice != Choice::Refuse);
     let decision = decisions.swap_remove(open.unwrap_or(0));
@@ -76,17 +64,9 @@ pub fn explain(
     // The command would be refused while another promotion is moving the scope.
     let is_moving = machine.open_promotions().any(moves);
     let command = (open && !is_moving).then(|| command_line(&decision));
-    let opens_in = match open {
-        true => None,
-        false => time_until_allowed(machine, scope, &decision),
-    };
-    Ok(MoveExplanation {
-        decision,
-        waiting: None,
-        command,
-        time_until_allowed: opens_in,
-        silence: None,
-    })
+    let time_until_allowed =
+        if open { None } else { time_until_allowed(machine, scope, &decision) };
+    Ok(MoveExplanation { decision, waiting: None, command, time_until_allowed, silence: None })
 }
 
 /// Returns the CLI command that requests the decided move.
@@ -95,25 +75,13 @@ fn command_line(decision: &Decision) -> String {
         "global" => String::new(),
         group => format!(" --group {group}"),
     };
-    let tier = decision.scope.tier;
-    match decision.kind {
-        Kind::Switchover => format!(
-            "cryptorun replication switchover --tier {tier}{group} --to {} --execute",
-            decision.to
-        ),
-        Kind::Failover if decision.from == decision.to => format!(
-            "cryptorun replication failover --tier {tier}{group} --to {} --execute",
-            decision.to
-        ),
-        Kind::Failover => format!(
-            "cryptorun replication failover --tier {tier}{group} --promote {} --demote {} --execute",
-            decision.to, decision.from
-        ),
-        Kind::Emergency => format!(
-            "cryptorun replication emergency --tier {tier}{group} --to {} --execute --reason \"…\"",
-            decision.to
-        ),
-    }
+    let (Decision { kind, from, to, .. }, tier) = (decision, decision.scope.tier);
+    let arguments = match kind {
+        Kind::Failover if from != to => format!("--promote {to} --demote {from} --execute"),
+        Kind::Switchover | Kind::Failover => format!("--to {to} --execute"),
+        Kind::Emergency => format!("--to {to} --execute --reason \"…\""),
+    };
+    format!("cryptorun replication {kind} --tier {tier}{group} {arguments}")
 }
 
 /// Returns the time until a move is allowed, if only the detection time of a lost holder blocks it.

@@ -115,9 +115,7 @@ fn is_switchover_allowed(machine: &Machine, scope: &Scope, to: &RegionName) -> b
 }
 
 fn decide_switchover(machine: &Machine, scope: &Scope, to: &RegionName) -> Option<Decision> {
-    let (kind, by) = (Kind::Switchover, Requester::Controller);
-    let request =
-        MoveRequest { kind, scope: scope.id.clone(), to: to.clone(), by, promotion: None };
+    let request = MoveRequest::new(Kind::Switchover, &scope.id, to, Requester::Controller);
     decide::decide(machine, &request).ok()
 }
 

@@ -22,8 +22,7 @@ use crate::model::severity::Severity;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
-use crate::types::time::Millis;
-use crate::types::time::WallTime;
+use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -113,12 +112,8 @@ fn groups<'a>(machine: &Machine, diagnoses: &'a [Diagnosis], local: &LocalView) 
     // Without a quorum, all other diagnoses are outdated.
     if let Some(found) = diagnoses.iter().find(|it| it.class == Class::IsolatedSelf) {
         let subject = local.region.to_string();
-        return vec![Group {
-            subject,
-            region: None,
-            cause: Cause::Diagnosed(found),
-            symptoms: ungrouped,
-        }];
+        let cause = Cause::Diagnosed(found);
+        return vec![Group { subject, region: None, cause, symptoms: ungrouped }];
     }
     let mut groups = Vec::new();
     let mut add = |ungrouped: &mut Vec<&'a Diagnosis>, subject, region, cause| {
@@ -194,6 +189,14 @@ fn subject_of(class: &Class) -> (String, Option<RegionName>) {
 }
 
 impl Group<'_> {
+    /// Returns the class of the cause, if the cause is a diagnosis.
+    fn root_class(&self) -> Option<&Class> {
+        match self.cause {
+            Cause::Diagnosed(found) => Some(&found.class),
+            _ => None,
+        }
+    }
+
     fn explains(&self, machine: &Machine, class: &Class) -> bool {
         let is_here = self.region.as_ref().is_some_and(|region| class.concerns(region));
         let is_link = matches!(
@@ -279,8 +282,7 @@ impl Group<'_> {
 
     fn describe(&self, machine: &Machine, local: &LocalView) -> ActiveIncident {
         let (severity, confirmed) = self.urgency();
-        let recorded =
-            machine.incidents().get(self.subject.as_str()).filter(|it| it.ended.is_none());
+        let recorded = machine.open_incident(&self.subject);
         let recorded = recorded.map(|it| machine.now().log.since(it.began.log));
         let lasting = self.lasting().max(recorded.unwrap_or_default());
         let scopes = effect::scopes(machine, self);

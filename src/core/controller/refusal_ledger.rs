@@ -7,15 +7,13 @@
 use crate::machine::Machine;
 use crate::machine::decide::{MoveRequest, Requester, applicable_kind, decide};
 use crate::machine::diagnose::failover_cause;
-use crate::model::decision::Decision;
-use crate::model::decision::{Choice, PredicateName, Verdict};
+use crate::model::decision::{Choice, Decision, PredicateName, Verdict};
 use crate::model::promotion::Kind;
 use crate::model::scope::ScopeId;
 use crate::types::region::RegionName;
 use crate::types::time::WallTime;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum number of spans kept, newest first, so that a link that flaps for a day cannot flood the output.
 pub const MAX_SPANS: usize = 500;
@@ -68,13 +66,8 @@ impl RefusalLedger {
             return refused;
         };
         for to in scope.policy.members.iter().filter(|member| **member != scope.assigned) {
-            let request = MoveRequest {
-                kind: applicable_kind(machine, &self.scope, to),
-                scope: self.scope.clone(),
-                to: to.clone(),
-                by: Requester::Controller,
-                promotion: None,
-            };
+            let kind = applicable_kind(machine, &self.scope, to);
+            let request = MoveRequest::new(kind, &self.scope, to, Requester::Controller);
             match decide(machine, &request) {
                 Ok(decision) if decision.choice == Choice::Refuse => {
                     let blocking = decision.blocking().map(|p| (p.name, p.verdict)).collect();

@@ -5,8 +5,7 @@
 
 use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
-use crate::model::decision::Decision;
-use crate::model::decision::{Choice, Predicate};
+use crate::model::decision::{Choice, Decision, Predicate};
 use crate::model::loss::Loss;
 use crate::model::promotion::{Kind, Promotion, PromotionId, State};
 use crate::model::scope::{Scope, ScopeId};
@@ -79,12 +78,10 @@ fn plan_scope(machine: &Machine, scope: &Scope, by: &OperatorId) -> ScopeFailove
 /// Prefers a move that is allowed, then a failover to an emergency, then the longest copy.
 fn best_decision(machine: &Machine, scope: &Scope, by: &OperatorId) -> Option<Decision> {
     let targets = scope.policy.members.iter().filter(|to| **to != scope.assigned);
-    let asks =
-        targets.flat_map(|to| [Kind::Failover, Kind::Emergency].map(|kind| (kind, to.clone())));
-    let decisions = asks.filter_map(|(kind, to)| {
-        let (scope, by) = (scope.id.clone(), Requester::Person(by.clone()));
-        decide::decide(machine, &MoveRequest { kind, scope, to, by, promotion: None }).ok()
-    });
+    let moves = targets.flat_map(|to| [Kind::Failover, Kind::Emergency].map(|kind| (kind, to)));
+    let requests = moves
+        .map(|(kind, to)| MoveRequest::new(kind, &scope.id, to, Requester::Person(by.clone())));
+    let decisions = requests.filter_map(|request| decide::decide(machine, &request).ok());
     decisions.min_by_key(|it| {
         let end = machine.sink_of(&it.to, &scope.id).map_or(0, |(_, report)| report.end.seq);
         (it.choice == Choice::Refuse, it.kind, Reverse(end))

@@ -10,13 +10,8 @@ use crate::types::region::RegionName;
 /// Returns the target and the reason of a scope's due switchover, or `None` while a predicate blocks it.
 pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let due = machine.schedule().get(&scope.id).filter(|it| it.is_due(machine.now()))?;
-    let request = MoveRequest {
-        kind: Kind::Switchover,
-        scope: scope.id.clone(),
-        to: due.to.clone(),
-        by: Requester::PreApproved(due.by.clone()),
-        promotion: None,
-    };
+    let by = Requester::PreApproved(due.by.clone());
+    let request = MoveRequest::new(Kind::Switchover, &scope.id, &due.to, by);
     let is_allowed = decide::decide(machine, &request).is_ok_and(|it| it.choice != Choice::Refuse);
     let why = due.reason.as_deref().unwrap_or("none given");
     is_allowed.then(|| (due.to.clone(), format!("for {} ({}): {why}", due.at, due.rule)))

@@ -6,20 +6,17 @@
 
 mod validation;
 
-use crate::controller::feed_stand_in;
-use crate::controller::scheduler;
-use crate::machine::Machine;
+use crate::controller::{feed_stand_in, scheduler};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::machine::diagnose::{self, Diagnosis};
-use crate::machine::drain_plan;
-use crate::machine::traffic;
+use crate::machine::{Machine, drain_plan, traffic};
 use crate::model::command::{
     Command, CommandResult, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone,
     StepFailed, StepStarted,
 };
 use crate::model::decision::{Choice, Predicate, PredicateName, Verdict};
 use crate::model::plan::Step;
-use crate::model::promotion::{Kind, Promotion, State, StepRecord, StepState};
+use crate::model::promotion::{Kind, Promotion, PromotionId, State, StepRecord, StepState};
 use crate::model::scope::{Mode, Phase, Reservation, Role, Scope};
 use crate::model::session::{Session, SessionKey};
 use crate::model::users::Actor;
@@ -124,14 +121,16 @@ fn request_automatic_switchover(machine: &Machine, scope: &Scope) -> Option<Comm
     let (to, reason) = scheduler::next_move(machine, scope)
         .or_else(|| drain_plan::next_move(machine, scope))
         .or_else(|| feed_stand_in::next_move(machine, scope))?;
-    Some(Command::RequestPromotion(RequestPromotion {
-        kind: Kind::Switchover,
-        scope: scope.id.clone(),
-        from: Some(scope.assigned.clone()),
-        to,
-        reason: Some(reason),
-        plan: None,
-    }))
+    Some(promotion_request(scope, Kind::Switchover, to, reason))
+}
+
+fn promotion_request(scope: &Scope, kind: Kind, to: RegionName, reason: String) -> Command {
+    let (scope, from, reason) = (scope.id.clone(), Some(scope.assigned.clone()), Some(reason));
+    Command::RequestPromotion(RequestPromotion { kind, scope, from, to, reason, plan: None })
+}
+
+fn rollback(scope: &Scope, promotion: Option<PromotionId>, why: &str) -> Command {
+    Command::Rollback(Rollback { scope: scope.id.clone(), promotion, why: why.to_owned() })
 }
 
 /// Returns the next command of a grant inside the assigned region: reserve, wait for its sink to seal, then grant.
@@ -161,11 +160,7 @@ fn finish_regrant(machine: &Machine, scope: &Scope, reservation: &Reservation) -
     let gone = machine.live_session(&reservation.candidate).is_none();
     if gone || waited > REGRANT_SEAL_MAX {
         let why = if gone { "its worker is gone" } else { "its sink did not seal in time" };
-        return Some(Command::Rollback(Rollback {
-            scope: scope.id.clone(),
-            promotion: None,
-            why: why.to_owned(),
-        }));
+        return Some(rollback(scope, None, why));
     }
     let sealed = machine.seals(scope, reservation).contains_key(&reservation.region);
     let ready = sealed && scope.lease_blocking_grant().is_none();
@@ -183,21 +178,13 @@ fn request_failover(machine: &Machine, scope: &Scope) -> Option<Command> {
     }
     let SuggestedMove { kind, to, cause } = suggest_move(machine, scope)?;
     let limit = limit_reached(machine, scope, kind, &to).unwrap_or_default();
-    Some(Command::RequestPromotion(RequestPromotion {
-        kind,
-        scope: scope.id.clone(),
-        from: Some(scope.assigned.clone()),
-        to,
-        reason: Some(cause.sentence() + &limit),
-        plan: None,
-    }))
+    Some(promotion_request(scope, kind, to, cause.sentence() + &limit))
 }
 
 /// Returns the reason why a scope in mode `auto` needs approval, if it does.
 fn limit_reached(machine: &Machine, scope: &Scope, kind: Kind, to: &RegionName) -> Option<String> {
-    let (scope, to, by) = (scope.id.clone(), to.clone(), Requester::Controller);
-    let decision =
-        decide::decide(machine, &MoveRequest { kind, scope, to, by, promotion: None }).ok()?;
+    let request = MoveRequest::new(kind, &scope.id, to, Requester::Controller);
+    let decision = decide::decide(machine, &request).ok()?;
     let is_limit =
         |it: &&Predicate| it.name == PredicateName::Cooldown && it.verdict == Verdict::No;
     let limit =
@@ -231,18 +218,14 @@ fn best_candidate(machine: &Machine, scope: &Scope) -> Option<(Kind, RegionName)
         for (rank, to) in
             scope.policy.members.iter().enumerate().filter(|(_, to)| **to != scope.assigned)
         {
-            let (id, by) = (scope.id.clone(), Requester::Controller);
-            let ask = MoveRequest { kind, scope: id, to: to.clone(), by, promotion: None };
-            let is_allowed =
-                decide::decide(machine, &ask).is_ok_and(|d| d.choice != Choice::Refuse);
-            if is_allowed {
+            let request = MoveRequest::new(kind, &scope.id, to, Requester::Controller);
+            if decide::decide(machine, &request).is_ok_and(|it| it.choice != Choice::Refuse) {
                 let end = machine.sink_of(to, &scope.id).map_or(0, |(_, report)| report.end.seq);
                 found.push((kind, std::cmp::Reverse(end), rank, to.clone()));
             }
         }
     }
-    found.sort();
-    found.into_iter().next().map(|(kind, _, _, to)| (kind, to))
+    found.into_iter().min().map(|(kind, _, _, to)| (kind, to))
 }
 
 /// Returns the next command of a running promotion.
@@ -251,11 +234,8 @@ fn next_step_command(machine: &Machine, scope: &Scope, promotion: &Promotion) ->
     if record.state == StepState::Pending {
         if record.step == Step::Drain && machine.live_lease(&scope.id).is_none() {
             // There is no holder to stop, and waiting would block a regrant of the scope.
-            return Some(Command::Rollback(Rollback {
-                scope: scope.id.clone(),
-                promotion: Some(promotion.id),
-                why: "the holder's lease ended before it was asked to stop".to_owned(),
-            }));
+            let why = "the holder's lease ended before it was asked to stop";
+            return Some(rollback(scope, Some(promotion.id), why));
         }
         return Some(Command::StepStarted(StepStarted {
             promotion: promotion.id,
@@ -268,9 +248,9 @@ fn next_step_command(machine: &Machine, scope: &Scope, promotion: &Promotion) ->
         Step::Preflight => run.preflight(),
         Step::Drain => run.drain(),
         Step::Reserve => run.reserve(),
-        Step::Seal => run.seal(),
-        Step::FetchTail => run.fetch_tail(),
-        Step::Grant => run.grant(),
+        Step::Seal => run.with_reservation(StepRun::seal),
+        Step::FetchTail => run.with_reservation(StepRun::fetch_tail),
+        Step::Grant => run.with_reservation(StepRun::grant),
         Step::Activate => run.activate(),
         Step::InvalidateCaches => run.invalidate_caches(),
         Step::Redirect => run.redirect(),
@@ -375,11 +355,8 @@ impl<'a> StepRun<'a> {
         let barrier = self.sink(&self.promotion.from).and_then(|(_, report)| report.barrier);
         let Some(barrier) = barrier else { return self.fail_if_late("no barrier") };
         let has = |region: &RegionName| self.sink(region).is_some_and(|(_, r)| r.end == barrier);
-        let mut other_replicas = self
-            .scope
-            .policy
-            .members
-            .iter()
+        let members = self.scope.policy.members.iter();
+        let mut other_replicas = members
             .filter(|r| **r != self.promotion.from && **r != self.promotion.to)
             .filter(|r| self.sink(r).is_some())
             .peekable();
@@ -395,11 +372,7 @@ impl<'a> StepRun<'a> {
     fn reserve(&self) -> Option<Command> {
         if self.scope.reservation.as_ref().is_some_and(|r| r.promotion.is_none()) {
             // An approved promotion takes precedence over a regrant that is in progress.
-            return Some(Command::Rollback(Rollback {
-                scope: self.scope.id.clone(),
-                promotion: None,
-                why: format!("{} goes first", self.promotion.id),
-            }));
+            return Some(rollback(self.scope, None, &format!("{} goes first", self.promotion.id)));
         }
         match self.candidate() {
             Some(candidate) if !self.is_late() => Some(Command::Reserve(Reserve {
@@ -411,17 +384,21 @@ impl<'a> StepRun<'a> {
         }
     }
 
-    fn reservation(&self) -> Option<&'a Reservation> {
-        self.scope.reservation.as_ref().filter(|r| r.promotion == Some(self.promotion.id))
+    /// Runs a step that needs the promotion's reservation and a live candidate, and fails it if either is gone.
+    fn with_reservation(
+        &self,
+        step: fn(&Self, &Reservation) -> Option<Command>,
+    ) -> Option<Command> {
+        match self.scope.reservation.as_ref().filter(|r| r.promotion == Some(self.promotion.id)) {
+            None => Some(self.failed("its reservation is gone")),
+            Some(reservation) if self.machine.live_session(&reservation.candidate).is_none() => {
+                Some(self.failed("the candidate is gone"))
+            }
+            Some(reservation) => step(self, reservation),
+        }
     }
 
-    fn seal(&self) -> Option<Command> {
-        let Some(reservation) = self.reservation() else {
-            return Some(self.failed("its reservation is gone"));
-        };
-        if self.machine.live_session(&reservation.candidate).is_none() {
-            return Some(self.failed("the candidate is gone"));
-        }
+    fn seal(&self, reservation: &Reservation) -> Option<Command> {
         let ends = self.machine.seals(self.scope, reservation);
         let from = &self.promotion.from;
         let planned = self.promotion.kind == Kind::Switchover;
@@ -442,15 +419,10 @@ impl<'a> StepRun<'a> {
         self.fail_if_late("sinks did not seal")
     }
 
-    fn fetch_tail(&self) -> Option<Command> {
-        let Some(reservation) = self.reservation() else {
-            return Some(self.failed("its reservation is gone"));
-        };
+    fn fetch_tail(&self, reservation: &Reservation) -> Option<Command> {
         let tail = reservation.tail();
         let before = reservation.sealed.get(&reservation.region).copied().unwrap_or_default();
-        let Some(session) = self.machine.live_session(&reservation.candidate) else {
-            return Some(self.failed("the candidate is gone"));
-        };
+        let session = self.machine.live_session(&reservation.candidate)?;
         let has = session.report.scopes.get(&self.scope.id).map(|r| r.end).unwrap_or_default();
         if has == tail {
             let fetched = tail.seq.saturating_sub(before.seq);
@@ -459,13 +431,7 @@ impl<'a> StepRun<'a> {
         self.fail_if_late("the tail was not fetched")
     }
 
-    fn grant(&self) -> Option<Command> {
-        let Some(reservation) = self.reservation() else {
-            return Some(self.failed("its reservation is gone"));
-        };
-        if self.machine.live_session(&reservation.candidate).is_none() {
-            return Some(self.failed("the candidate is gone"));
-        }
+    fn grant(&self, reservation: &Reservation) -> Option<Command> {
         match self.scope.lease_blocking_grant() {
             // Wait until the holder hands over or its lease expires.
             Some(_) => self.fail_if_late("the old lease did not end"),

@@ -81,12 +81,8 @@ impl Machine {
         self.change_scope(context, id, |scope| {
             scope.apart.insert(region, fork.to_seq);
         });
-        self.append_audit(
-            context,
-            "wrote_apart",
-            &id.to_string(),
-            &format!("{what} ({} rows)", fork.rows),
-        );
+        let detail = format!("{what} ({} rows)", fork.rows);
+        self.append_audit(context, "wrote_apart", &id.to_string(), &detail);
         if !told {
             self.create_review(context, id, what);
         }
@@ -125,17 +121,15 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use crate::machine::tests::world::{World, warm};
+    use crate::machine::tests::world::{EAST, WEST, World, approve_command, warm};
     use crate::model::audit::AuditEntry;
-    use crate::model::command::{Approve, Command, DecideReview};
+    use crate::model::command::{Command, DecideReview};
     use crate::model::promotion::{Kind, Outcome, PromotionId, State};
     use crate::model::report::{Fork, WorkerReport};
     use crate::model::scope::Mode;
     use crate::types::time::Millis;
     use crate::types::token::Token;
 
-    const EAST: &str = "us-east-1";
-    const WEST: &str = "us-west-2";
     const P1: PromotionId = PromotionId(1);
     const P2: PromotionId = PromotionId(2);
 
@@ -144,9 +138,7 @@ mod tests {
         world.lost.insert(from.into(), world.now);
         world.advance(Millis::secs(90));
         for person in ["ana", "ben"] {
-            let reason = Some("lost".to_owned());
-            let approve = Approve { promotion: id, reason, certificate: None };
-            world.run_as_user(person, Command::Approve(approve)).unwrap();
+            world.run_as_user(person, approve_command(id, Some("lost"))).unwrap();
         }
         world.advance(Millis::secs(40));
         let promotion = &world.machine.promotions()[&id];
@@ -194,11 +186,8 @@ mod tests {
         world.lost.clear();
         world.advance(Millis::secs(30));
         assert_eq!(lost(&world, P1), (Some(0), Some(0)));
-        assert!(
-            settled_entries(&world)[0]
-                .detail
-                .starts_with("nothing was lost; told before: 0, and what")
-        );
+        let detail = &settled_entries(&world)[0].detail;
+        assert!(detail.starts_with("nothing was lost; told before: 0, and what"));
     }
 
     #[test]
@@ -232,11 +221,8 @@ mod tests {
         world.advance(Millis::secs(30));
         assert_eq!(lost(&world, P1), (Some(2), Some(7)), "{:?}", settled_entries(&world));
         assert_eq!(settled_entries(&world).len(), 1, "audited once despite repeated renewals");
-        assert!(
-            settled_entries(&world)[0].detail.contains("warm-global-0.1 (records"),
-            "{:?}",
-            settled_entries(&world)
-        );
+        let detail = &settled_entries(&world)[0].detail;
+        assert!(detail.contains("warm-global-0.1 (records"), "{detail}");
         let review = &world.machine.reviews()[&1];
         assert!(review.what.starts_with("P-1: 7 rows in 2 records"), "{review:?}");
         let decide = |decision: &str| {

@@ -6,10 +6,10 @@
 use super::{ApplyContext, Machine};
 use crate::model::config::ClusterId;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::restore::{Progress, Restored};
 use crate::model::rules::RuleChange;
-use crate::model::scope::{Scope, ScopeId};
+use crate::model::scope::Scope;
 use crate::model::users::Actor;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
@@ -18,26 +18,21 @@ use crate::types::token::Token;
 impl Machine {
     /// Returns the highest token in a scope's copies, if this cluster never granted it.
     pub fn foreign_token(&self, scope: &Scope) -> Option<Token> {
-        let copies = scope.policy.members.iter().filter_map(|it| self.sink_of(it, &scope.id));
-        copies.map(|(_, report)| report.highest).max().filter(|seen| *seen > scope.highest)
+        let highest = self.reporting_sinks(scope).map(|(_, report)| report.highest).max();
+        highest.filter(|seen| *seen > scope.highest)
     }
 
     pub(super) fn may_adopt(&self) -> Result<(), Refusal> {
-        let refuse = |why: String| Err(Refusal::Invalid { what: "adoption".to_owned(), why });
+        let refuse = |why: String| Err(invalid("adoption", why));
         let foreign: Vec<&Scope> =
             self.scopes.values().filter(|scope| self.foreign_token(scope).is_some()).collect();
         if foreign.is_empty() {
             return refuse("no worker reports data from another cluster".to_owned());
         }
         for scope in foreign {
-            let members = scope.policy.members.iter();
-            let copies = members.filter(|it| self.sink_of(it, &scope.id).is_some()).count();
-            let needed = scope.sinks_needed();
-            if copies < needed {
-                return refuse(format!(
-                    "{} needs the workers of {needed} regions; start them",
-                    scope.id
-                ));
+            let (id, needed) = (&scope.id, scope.sinks_needed());
+            if self.reporting_sinks(scope).count() < needed {
+                return refuse(format!("{id} needs the workers of {needed} regions; start them"));
             }
         }
         Ok(())
@@ -51,18 +46,11 @@ impl Machine {
         let by_time = u32::try_from(context.at.wall.0 / 1000).unwrap_or(u32::MAX);
         let known = seen.unwrap_or_default().incarnation.max(self.incarnation());
         let incarnation = known.saturating_add(1).max(by_time);
-        let homes: Vec<(ScopeId, RegionName)> = self
-            .scopes
-            .values()
-            .filter_map(|it| Some((it.id.clone(), self.longest_copy(it)?)))
-            .collect();
-        for (id, region) in homes {
-            self.append_audit(
-                context,
-                "adopt",
-                &id.to_string(),
-                &format!("from {region} ({})", rule.id),
-            );
+        let homes =
+            self.scopes.values().filter_map(|it| Some((it.id.clone(), self.longest_copy(it)?)));
+        for (id, region) in homes.collect::<Vec<_>>() {
+            let detail = format!("from {region} ({})", rule.id);
+            self.append_audit(context, "adopt", &id.to_string(), &detail);
             self.change_scope(context, &id, |scope| {
                 scope.assignment_version += u64::from(scope.assigned != region);
                 scope.assigned = region;
@@ -86,10 +74,9 @@ impl Machine {
     /// Returns the region with the longest copy from the earlier cluster. The assigned region wins a tie.
     fn longest_copy(&self, scope: &Scope) -> Option<RegionName> {
         self.foreign_token(scope)?;
-        let rank = |region: &RegionName| {
-            let (_, report) = self.sink_of(region, &scope.id)?;
-            Some(((report.end.seq, *region == scope.assigned), region.clone()))
-        };
-        scope.policy.members.iter().filter_map(rank).max().map(|(_, region)| region)
+        let ranked = self
+            .reporting_sinks(scope)
+            .map(|(region, it)| (it.end.seq, *region == scope.assigned, region));
+        ranked.max().map(|(.., region)| region.clone())
     }
 }

@@ -7,6 +7,7 @@ use crate::model::report::ScopeReport;
 use crate::model::scope::{Scope, ScopeId};
 use crate::types::feature::LIVENESS_SINCE;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::LogTime;
 
 impl Machine {
@@ -31,8 +32,8 @@ impl Machine {
             return Err(Refusal::NotGranted { service: service.to_owned(), scope: id.clone() });
         }
         if !policy.members.contains(region) {
-            let members: Vec<&str> = policy.members.iter().map(RegionName::as_str).collect();
-            let (region, scope, members) = (region.clone(), id.clone(), members.join(", "));
+            let (region, scope, members) =
+                (region.clone(), id.clone(), comma_list(&policy.members));
             return Err(Refusal::NotAMember { region, scope, members });
         }
         Ok(())

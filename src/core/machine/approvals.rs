@@ -48,12 +48,8 @@ impl Machine {
         if people_missing == 0 {
             // Audit the evidence at the time of approval, in addition to the evidence at the time of the request.
             let decision = decide::decide(self, &MoveRequest::of(&promotion))?;
-            self.append_audit(
-                context,
-                "evidence",
-                &promotion.id.to_string(),
-                &sentence::evidence(&decision),
-            );
+            let evidence = sentence::evidence(&decision);
+            self.append_audit(context, "evidence", &promotion.id.to_string(), &evidence);
             self.start_promotion(context, promotion.id);
         }
         Ok(Outcome::Promotion { id: promotion.id, people_missing })
@@ -163,14 +159,6 @@ impl Machine {
         }
     }
 
-    /// Returns the approved facts that have changed. Predicates are evaluated against the current state.
-    pub fn bound_differences(&self, promotion: &Promotion) -> Vec<promotion::Difference> {
-        match decide::decide(self, &MoveRequest::of(promotion)) {
-            Ok(decision) => promotion.bound.differences(&self.bound_facts(&decision)),
-            Err(_) => Vec::new(),
-        }
-    }
-
     /// Checks that a promotion's approvals are still valid. A changed fact returns [`Refusal::Void`]. A hard predicate
     /// that currently fails returns [`Refusal::Predicates`], and the promotion keeps waiting.
     pub(super) fn check_bound_facts(&self, promotion: &Promotion) -> Result<(), Refusal> {
@@ -186,15 +174,8 @@ impl Machine {
         // Once a token is reserved, the promotion's own steps deal with the lease and the old primary, so these
         // predicates no longer block.
         let is_exempt = |name: PredicateName| {
-            promotion.token.is_some()
-                && matches!(
-                    name,
-                    PredicateName::Lease
-                        | PredicateName::Primary
-                        | PredicateName::Age
-                        | PredicateName::Behind
-                        | PredicateName::Token
-                )
+            use PredicateName::{Age, Behind, Lease, Primary, Token};
+            promotion.token.is_some() && matches!(name, Lease | Primary | Age | Behind | Token)
         };
         if decision.blocking().any(|p| !is_exempt(p.name)) {
             return Err(Refusal::Predicates {

@@ -20,18 +20,14 @@ impl Assignment {
         let scopes: BTreeSet<ScopeId> = own.map(|scope| scope.id.clone()).collect();
         let mut market = market.clone();
         market.scopes.retain(|id, _| scopes.contains(id));
+        let retired = machine.retired_scopes().keys().filter(|id| !id.is_application());
         Some(Self {
             cluster: cluster.id,
             version: *version,
             regions: regions.keys().cloned().collect(),
             scopes,
             resident,
-            retired: machine
-                .retired_scopes()
-                .keys()
-                .filter(|id| !id.is_application())
-                .cloned()
-                .collect(),
+            retired: retired.cloned().collect(),
             market,
         })
     }

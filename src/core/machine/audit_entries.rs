@@ -1,15 +1,16 @@
 //! Appends entries to the audit log, including entries for refused commands.
 
 use super::{ApplyContext, Machine};
-use crate::model::audit::{AuditEntry, marks};
+use crate::model::audit::{AuditEntry, IN_MEMORY_ENTRIES_MAX, marks};
 use crate::model::command::{Command, CommandResult, Outcome, TurnedAway};
 use crate::model::config::edit::format_duration;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::users::{Actor, Role};
 use crate::types::feature::EXACT_DURATIONS_SINCE;
 use crate::types::position::Hash;
 use crate::types::time::Millis;
+use std::fmt::Display;
 
 /// Identical refusals of the same actor within this window are audited once.
 const REFUSAL_DEDUP_WINDOW: Millis = Millis::secs(60);
@@ -48,6 +49,19 @@ impl Machine {
         self.append_audit_as(context, Actor::Time, action, subject, detail);
     }
 
+    /// Audits the end of a request. A node is the actor only of a tick, so such an end is attributed to time.
+    pub(super) fn append_end_audit(
+        &mut self,
+        context: &mut ApplyContext,
+        action: &str,
+        request: impl Display,
+        detail: &str,
+    ) {
+        let actor =
+            if matches!(context.actor, Actor::Node(_)) { &Actor::Time } else { context.actor };
+        self.append_audit_as(context, actor.clone(), action, &request.to_string(), detail);
+    }
+
     pub(super) fn append_audit_as(
         &mut self,
         context: &mut ApplyContext,
@@ -79,11 +93,7 @@ impl Machine {
     pub(super) fn store_audit_entry(&mut self, context: &mut ApplyContext, entry: AuditEntry) {
         context.touch(RecordKey::Audit(entry.seq));
         let pruned_through = self.audit_marks.first().map_or(0, |mark| mark.head.end.seq);
-        let oldest_kept = entry
-            .seq
-            .saturating_sub(crate::model::audit::IN_MEMORY_ENTRIES_MAX)
-            .max(pruned_through)
-            + 1;
+        let oldest_kept = entry.seq.saturating_sub(IN_MEMORY_ENTRIES_MAX).max(pruned_through) + 1;
         self.audit.insert(entry.seq, entry);
         while let Some((&oldest, _)) = self.audit.first_key_value() {
             if oldest >= oldest_kept {
@@ -113,7 +123,7 @@ impl Machine {
         denial: &TurnedAway,
     ) -> CommandResult {
         if !matches!(context.actor, Actor::Node(_)) {
-            return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
+            return Err(context.not_allowed(Role::Admin));
         }
         let lengths = [
             ("subject", denial.subject.len(), TurnedAway::SUBJECT_MAX),
@@ -121,7 +131,7 @@ impl Machine {
         ];
         if let Some((what, _, most)) = lengths.into_iter().find(|(_, is, most)| is > most) {
             let why = format!("is longer than {most} bytes");
-            return Err(Refusal::Invalid { what: what.to_owned(), why });
+            return Err(invalid(what, why));
         }
         self.append_refusal_once(context, denial.who.clone(), &denial.subject, &denial.why);
         Ok(Outcome::Done)

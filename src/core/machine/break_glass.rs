@@ -5,7 +5,7 @@ use crate::model::break_glass::BrokenGlass;
 use crate::model::command::{Approve, BreakGlass, CommandResult, Outcome, ReviewGlass};
 use crate::model::promotion::{Kind, PromotionId, State};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::users::{OperatorId, Role};
 use std::collections::BTreeMap;
 
@@ -23,9 +23,7 @@ impl Machine {
         let by = context.require_user(Role::Approver)?;
         let id = request.promotion;
         let promotion = self.promotion(id)?;
-        let refuse = |why: String| {
-            Err(Refusal::Invalid { what: format!("breaking the glass for {id}"), why })
-        };
+        let refuse = |why: String| Err(invalid(format!("breaking the glass for {id}"), why));
         if promotion.kind == Kind::Switchover {
             return refuse("a switchover can wait: its holder answers".to_owned());
         }
@@ -67,12 +65,8 @@ impl Machine {
             missing = promotion.approvals_missing();
             promotion.people_needed -= missing;
         });
-        self.append_audit(
-            context,
-            "break_glass",
-            &id.to_string(),
-            &format!("without {missing} more: {reason}"),
-        );
+        let detail = format!("without {missing} more: {reason}");
+        self.append_audit(context, "break_glass", &id.to_string(), &detail);
         let glass = BrokenGlass { promotion: id, by, reason: reason.to_owned(), at: context.at };
         context.touch(RecordKey::Glass(id));
         self.unreviewed_break_glass.insert(id, glass);
@@ -86,16 +80,13 @@ impl Machine {
     ) -> CommandResult {
         let who = context.require_user(Role::Approver)?;
         let id = review.promotion;
-        let invalid =
-            |why: &str| Refusal::Invalid { what: format!("reviewing {id}"), why: why.to_owned() };
+        let refusal = |why: &str| invalid(format!("reviewing {id}"), why);
         let promotion = self.promotion(id)?;
         self.require_role(&who, Role::Approver, &promotion.scope, Some(&promotion.to))?;
-        let glass = self
-            .unreviewed_break_glass
-            .get(&id)
-            .ok_or_else(|| invalid("nobody moved it alone, or it was reviewed"))?;
+        let glass = self.unreviewed_break_glass.get(&id);
+        let glass = glass.ok_or_else(|| refusal("nobody moved it alone, or it was reviewed"))?;
         if glass.by == who {
-            return Err(invalid("whoever moved it alone does not review it"));
+            return Err(refusal("whoever moved it alone does not review it"));
         }
         if review.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: format!("reviewing {id}") });

@@ -5,7 +5,7 @@ use crate::model::config::ClusterConfig;
 use crate::model::config::edit::Edit;
 use crate::model::promotion::{Difference, Promotion, State};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::rules::{RuleChange, RuleId};
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::feature::MASKED_SECRETS_SINCE;
@@ -17,15 +17,16 @@ impl Machine {
     /// An edit does not fit the current configuration, the edits change nothing, or too few users would be left to move
     /// a scope or to change the configuration again.
     pub fn edited_config(&self, edits: &[Edit]) -> Result<ClusterConfig, Refusal> {
-        let invalid = |why: String| Refusal::Invalid { what: "configuration".to_owned(), why };
+        let refusal = |why: String| invalid("configuration", why);
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotFounded)?;
         let mut config = cluster.config.clone();
-        edits.iter().try_for_each(|edit| edit.apply(&mut config)).map_err(invalid)?;
+        let applied = edits.iter().try_for_each(|edit| edit.apply(&mut config));
+        applied.map_err(|error| refusal(error.to_string()))?;
         if config == cluster.config {
-            return Err(invalid("nothing would change".to_owned()));
+            return Err(refusal("nothing would change".to_owned()));
         }
         match config.unmovable_scopes().into_iter().chain(config.lockout_reason()).next() {
-            Some(why) => Err(invalid(why)),
+            Some(why) => Err(refusal(why)),
             None => Ok(config),
         }
     }
@@ -61,12 +62,8 @@ impl Machine {
         let shown =
             |edit: &Edit| if masks { edit.redacted_for_rule(rule).lines() } else { edit.lines() };
         for line in edits.iter().flat_map(shown) {
-            self.append_audit(
-                context,
-                "configure",
-                &version.to_string(),
-                &format!("{line} ({rule})"),
-            );
+            let detail = format!("{line} ({rule})");
+            self.append_audit(context, "configure", &version.to_string(), &detail);
         }
         self.finish_retirements(context);
         self.void_outdated_promotions(context);

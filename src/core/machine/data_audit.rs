@@ -4,7 +4,7 @@ use super::{ApplyContext, Machine};
 use crate::model::checks::Check;
 use crate::model::command::{AuditDataAct, CommandResult, Outcome};
 use crate::model::data_act::DataAct;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::invalid;
 use crate::model::report::ScopeReport;
 use crate::model::scope::ScopeId;
 use crate::types::feature::CHECKS_SINCE;
@@ -26,7 +26,7 @@ impl Machine {
         if !ACTIONS.contains(&action.as_str()) || !fits(by) || !fits(detail) {
             let why =
                 format!("must be one of {}, in at most {TEXT_BYTES_MAX} bytes", ACTIONS.join(", "));
-            return Err(Refusal::Invalid { what: "the act".to_owned(), why });
+            return Err(invalid("the act", why));
         }
         self.append_audit(context, action, &scope.to_string(), &format!("by {by}: {detail}"));
         Ok(Outcome::Done)

@@ -10,7 +10,8 @@ mod view;
 pub use loss::{age, behind};
 
 use crate::machine::Machine;
-use crate::model::change::Change;
+use crate::machine::diagnose::degraded_holder;
+use crate::model::change::{Change, smallest_change_set};
 use crate::model::decision::{Choice, Decision, PredicateName};
 use crate::model::loss::Loss;
 use crate::model::plan::Plan;
@@ -63,6 +64,11 @@ pub struct MoveRequest {
 }
 
 impl MoveRequest {
+    /// Returns a request that has no promotion yet.
+    pub fn new(kind: Kind, scope: &ScopeId, to: &RegionName, by: Requester) -> Self {
+        Self { kind, scope: scope.clone(), to: to.clone(), by, promotion: None }
+    }
+
     /// Returns the request that a promotion represents.
     pub fn of(promotion: &Promotion) -> Self {
         Self {
@@ -88,10 +94,7 @@ impl MoveRequest {
 /// The scope is unknown, the target is not a member, residency forbids the move, or the scope is already assigned to
 /// the target and the request is not for a grant in place.
 pub fn decide(machine: &Machine, request: &MoveRequest) -> Result<Decision, Refusal> {
-    let scope = machine.scopes().get(&request.scope).ok_or_else(|| Refusal::NoScope {
-        scope: request.scope.clone(),
-        known: machine.scopes().keys().map(ToString::to_string).collect::<Vec<_>>().join(", "),
-    })?;
+    let scope = machine.scope(&request.scope)?;
     validate_request(machine, scope, request)?;
     let mut decision = evaluate_predicates(machine, scope, request);
     decision.changes = required_changes(machine, scope, request, &decision);
@@ -183,7 +186,7 @@ fn required_changes(
         }
     }
     let wanted = decision.blocking().map(|predicate| &predicate.turned_by);
-    let Some(mut changes) = crate::model::change::smallest_change_set(wanted) else {
+    let Some(mut changes) = smallest_change_set(wanted) else {
         return Vec::new();
     };
     let missing = match changes.contains(&Change::PersonAsks) {
@@ -221,14 +224,7 @@ fn validate_request(
             home: home.clone(),
         });
     }
-    if !scope.policy.members.contains(&request.to) {
-        let members: Vec<String> = scope.policy.members.iter().map(ToString::to_string).collect();
-        return Err(Refusal::NotAMember {
-            region: request.to.clone(),
-            scope: scope.id.clone(),
-            members: members.join(", "),
-        });
-    }
+    machine.require_member(scope, &request.to)?;
     if scope.assigned == request.to
         && request.promotion.is_none()
         && !is_in_place(machine, scope, request)
@@ -253,5 +249,5 @@ fn is_in_place(machine: &Machine, scope: &Scope, request: &MoveRequest) -> bool 
 fn is_holder_responsive(machine: &Machine, scope: &Scope) -> bool {
     machine.live_lease(&scope.id).is_some()
         && machine.sink_of(&scope.assigned, &scope.id).is_some()
-        && crate::machine::diagnose::degraded_holder(machine, scope).is_none()
+        && degraded_holder(machine, scope).is_none()
 }

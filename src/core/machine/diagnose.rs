@@ -16,8 +16,7 @@ pub use clocks::{
     CLOCK_CRITICAL_MS, CLOCK_QUARANTINE_MS, CLOCK_RECOVERY_PERIOD, CLOCK_TARGET_MS, CLOCK_WARN_MS,
     last_clock_fault, offset, worst_offset as worst_clock,
 };
-pub use data::degraded_holder;
-pub use data::is_verified;
+pub use data::{degraded_holder, is_verified};
 pub use health::health;
 pub use links::node_unreachable;
 pub use lost::{region_lost, region_or_holder_lost};

@@ -13,6 +13,16 @@ use crate::types::time::{Millis, Stamp};
 /// Delay before a drain retries a failed switchover.
 const RETRY_DELAY: Millis = Millis::secs(30);
 
+/// The reason why a scope cannot leave a drained region.
+#[derive(Debug, thiserror::Error)]
+enum NoTarget {
+    #[error("its data may not leave this region")]
+    Resident,
+    /// Every target is refused. This is the first one, with its reason.
+    #[error("{0}: {1}")]
+    Refused(RegionName, String),
+}
+
 /// Returns the move that each of a region's scopes would make if the given user drained the region now.
 pub fn plan_moves(machine: &Machine, region: &RegionName, by: &OperatorId) -> Vec<Move> {
     let held = machine.scopes().values().filter(|scope| scope.assigned == *region);
@@ -22,7 +32,7 @@ pub fn plan_moves(machine: &Machine, region: &RegionName, by: &OperatorId) -> Ve
             scope: scope.id.clone(),
             to: None,
             stays: targets(scope).next().is_none(),
-            why: Some(why),
+            why: Some(why.to_string()),
         },
     })
     .collect()
@@ -31,15 +41,13 @@ pub fn plan_moves(machine: &Machine, region: &RegionName, by: &OperatorId) -> Ve
 /// Returns the regions other than the assigned one that may hold a scope.
 fn targets(scope: &Scope) -> impl Iterator<Item = &RegionName> {
     let home = scope.policy.residency.as_ref();
-    scope
-        .policy
-        .members
-        .iter()
+    let members = scope.policy.members.iter();
+    members
         .filter(move |region| **region != scope.assigned && home.is_none_or(|home| home == *region))
 }
 
 /// Returns the allowed switchover target with the most data, or the reason why there is none.
-fn best_target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionName, String> {
+fn best_target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionName, NoTarget> {
     let mut best: Option<(u64, RegionName)> = None;
     let mut why = None;
     for to in targets(scope) {
@@ -50,11 +58,10 @@ fn best_target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<Regi
                     best = Some((end, to.clone()));
                 }
             }
-            Some(reason) => why = why.or(Some(format!("{to}: {reason}"))),
+            Some(reason) => why = why.or(Some(NoTarget::Refused(to.clone(), reason))),
         }
     }
-    let nowhere = || "its data may not leave this region".to_owned();
-    best.map(|(_, to)| to).ok_or_else(|| why.unwrap_or_else(nowhere))
+    best.map(|(_, to)| to).ok_or(why.unwrap_or(NoTarget::Resident))
 }
 
 /// Returns why a switchover to a region would be refused now, or `None` if it is allowed.
@@ -64,13 +71,8 @@ fn refusal_reason(
     to: &RegionName,
     by: &OperatorId,
 ) -> Option<String> {
-    let request = MoveRequest {
-        kind: Kind::Switchover,
-        scope: scope.id.clone(),
-        to: to.clone(),
-        by: Requester::PreApproved(by.clone()),
-        promotion: None,
-    };
+    let request =
+        MoveRequest::new(Kind::Switchover, &scope.id, to, Requester::PreApproved(by.clone()));
     match decide::decide(machine, &request) {
         Ok(decision) if decision.choice != Choice::Refuse => None,
         Ok(decision) => decision.blocking().next().map(Predicate::to_string),

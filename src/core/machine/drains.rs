@@ -1,18 +1,18 @@
 //! Region drains. A drain begins when it is approved, and ends when the last scope has returned.
 
 use super::{ApplyContext, Machine};
-use crate::machine::diagnose;
-use crate::machine::drain_plan;
+use crate::machine::{diagnose, drain_plan};
 use crate::model::command::{CommandResult, Outcome, RestoreRegion};
 use crate::model::drain::{Drain, Stage};
 use crate::model::promotion::PromotionId;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::report::RegionRecord;
 use crate::model::rules::RuleChange;
 use crate::model::scope::{PAUSE_MAX, Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::region::{Link, RegionName};
+use crate::types::text::comma_list;
 use crate::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
@@ -34,8 +34,7 @@ impl Machine {
 
     /// Checks that a region may be drained now for the given duration.
     pub(super) fn may_drain(&self, region: &RegionName, span: Millis) -> Result<(), Refusal> {
-        let refuse =
-            |why: String| Err(Refusal::Invalid { what: format!("draining {region}"), why });
+        let refuse = |why: String| Err(invalid(format!("draining {region}"), why));
         if !self.regions.contains_key(region) {
             return refuse("it is not configured".to_owned());
         }
@@ -74,7 +73,7 @@ impl Machine {
             .find(|scope| scope.to.is_none() && !scope.stays);
         let Some(scope) = stuck else { return Ok(()) };
         let why = format!("{} has nowhere to go: {}", scope.scope, scope.why.unwrap_or_default());
-        Err(Refusal::Invalid { what: format!("draining {region}"), why })
+        Err(invalid(format!("draining {region}"), why))
     }
 
     /// Starts an approved drain.
@@ -119,18 +118,17 @@ impl Machine {
         let region = &restore.region;
         let Some(drain) = self.drains.get_mut(region) else {
             let what = format!("restoring {region}");
-            return Err(Refusal::Invalid { what, why: "it is not drained".to_owned() });
+            return Err(invalid(what, "it is not drained"));
         };
         drain.stage = Stage::Back;
-        let left: Vec<String> = drain.left.iter().map(ToString::to_string).collect();
-        let back = if left.is_empty() { "nothing had left".to_owned() } else { left.join(", ") };
+        let back = if drain.left.is_empty() {
+            "nothing had left".to_owned()
+        } else {
+            comma_list(&drain.left)
+        };
         context.touch(RecordKey::Drain(region.clone()));
-        self.append_audit(
-            context,
-            "restore_region",
-            region.as_str(),
-            &format!("to come back: {back}"),
-        );
+        let detail = format!("to come back: {back}");
+        self.append_audit(context, "restore_region", region.as_str(), &detail);
         self.end_drains(context);
         Ok(Outcome::Done)
     }
@@ -182,12 +180,8 @@ impl Machine {
         for region in ended {
             self.drains.remove(&region);
             context.touch(RecordKey::Drain(region.clone()));
-            self.append_audit(
-                context,
-                "restored_region",
-                region.as_str(),
-                "it has what was its own",
-            );
+            let detail = "it has what was its own";
+            self.append_audit(context, "restored_region", region.as_str(), detail);
         }
     }
 }

@@ -38,12 +38,8 @@ impl Machine {
         let (began, opened) = (context.at.earlier(open.lasting), context.at);
         let record = IncidentRecord { opening: open.clone(), began, opened, ended: None };
         self.incidents.insert(open.subject.clone(), record);
-        self.append_audit(
-            context,
-            "incident",
-            &open.subject,
-            &format!("{}: {}", open.headline, open.effect),
-        );
+        let detail = format!("{}: {}", open.headline, open.effect);
+        self.append_audit(context, "incident", &open.subject, &detail);
         Ok(Outcome::Done)
     }
 

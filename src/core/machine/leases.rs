@@ -14,14 +14,16 @@ use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Epoch, HISTORY_MAX, Lease, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
-use crate::types::feature::LIVENESS_SINCE;
 use crate::types::feature::{
-    PROMOTION_IN_PLACE_SINCE, RELEASE_POSITION_SINCE, RELEASE_TIME_SINCE, SUPERSEDING_SINCE,
+    LIVENESS_SINCE, PROMOTION_IN_PLACE_SINCE, RELEASE_POSITION_SINCE, RELEASE_TIME_SINCE,
+    SUPERSEDING_SINCE,
 };
 use crate::types::position::Position;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::{Millis, Stamp};
 use crate::types::token::Token;
+use std::collections::BTreeMap;
 
 /// The time that a worker is allowed for connecting to its venues after its session was opened.
 const VENUE_CONNECT_ALLOWANCE: Millis = Millis::secs(30);
@@ -45,7 +47,9 @@ impl Machine {
         let region = session.region.clone();
         self.may_grant()?;
         self.require_member(scope, &region)?;
-        self.require_no_foreign_token(scope)?;
+        if let Some(seen) = self.foreign_token(scope) {
+            return Err(wrong_token(scope, seen, scope.highest));
+        }
         let (required, unsealed) = match reserve.promotion {
             Some(id) => self.may_reserve_for(scope, id, &region)?,
             None => self.may_regrant(scope, session)?,
@@ -78,12 +82,8 @@ impl Machine {
             });
         }
         let detail = format!("token={token} for {region}");
-        self.append_audit(
-            context,
-            "reserve",
-            &audit_subject(&reserve.scope, reserve.promotion),
-            &detail,
-        );
+        let subject = audit_subject(&reserve.scope, reserve.promotion);
+        self.append_audit(context, "reserve", &subject, &detail);
         Ok(Outcome::Reserved { token })
     }
 
@@ -100,7 +100,7 @@ impl Machine {
             || promotion.scope != scope.id
             || promotion.to != *region
         {
-            return Err(Refusal::NotAtStep { promotion: id, step: Step::Reserve.to_string() });
+            return Err(not_at_step(id, Step::Reserve));
         }
         self.check_bound_facts(promotion)?;
         if scope.id.is_application() {
@@ -115,10 +115,7 @@ impl Machine {
                 Some(member) != stalled_region && self.sink_of(member, &scope.id).is_some()
             });
         if required.len() < scope.sinks_needed() {
-            return Err(Refusal::NotSealed {
-                scope: scope.id.clone(),
-                missing: join_regions(&unsealed),
-            });
+            return Err(not_sealed(scope, &unsealed));
         }
         Ok((required, unsealed))
     }
@@ -242,7 +239,7 @@ impl Machine {
         if let Some(id) = reservation.promotion {
             let promotion = self.promotion(id)?;
             if !promotion.is_at_step(Step::Grant) {
-                return Err(Refusal::NotAtStep { promotion: id, step: Step::Grant.to_string() });
+                return Err(not_at_step(id, Step::Grant));
             }
             self.check_bound_facts(promotion)?;
         }
@@ -272,10 +269,7 @@ impl Machine {
         let reserved =
             scope.reservation.as_ref().is_some_and(|r| r.promotion == Some(promotion.id));
         if promotion.kind != Kind::Switchover || !reserved {
-            return Err(Refusal::NotAtStep {
-                promotion: promotion.id,
-                step: Step::Grant.to_string(),
-            });
+            return Err(not_at_step(promotion.id, Step::Grant));
         }
         self.check_bound_facts(&promotion)?;
         if promotion.barrier != Some(handover.end) {
@@ -287,12 +281,8 @@ impl Machine {
             self.change_scope(context, &promotion.scope, |scope| scope.kept_until = Some(now));
         }
         let detail = format!("handed over: {}", self.release_lease(context, &promotion.scope));
-        self.append_audit(
-            context,
-            "vacant",
-            &audit_subject(&promotion.scope, Some(promotion.id)),
-            &detail,
-        );
+        let subject = audit_subject(&promotion.scope, Some(promotion.id));
+        self.append_audit(context, "vacant", &subject, &detail);
         Ok(Outcome::Done)
     }
 
@@ -304,19 +294,11 @@ impl Machine {
         reservation: &Reservation,
     ) -> Result<Position, Refusal> {
         let sealed = self.seals(scope, reservation);
-        let missing: Vec<RegionName> = reservation
-            .required
-            .iter()
-            .filter(|region| {
-                !sealed.contains_key(*region) && !reservation.sealed.contains_key(*region)
-            })
-            .cloned()
-            .collect();
+        let is_missing =
+            |it: &&RegionName| !sealed.contains_key(*it) && !reservation.sealed.contains_key(*it);
+        let missing: Vec<_> = reservation.required.iter().filter(is_missing).cloned().collect();
         if !missing.is_empty() {
-            return Err(Refusal::NotSealed {
-                scope: scope.id.clone(),
-                missing: join_regions(&missing),
-            });
+            return Err(not_sealed(scope, &missing));
         }
         let session = self
             .live_session(&reservation.candidate)
@@ -459,18 +441,13 @@ impl Machine {
             Some(id) => {
                 let promotion = self.promotion(id)?;
                 if promotion.scope != rollback.scope || !promotion.is_open() {
-                    return Err(Refusal::Ended {
-                        promotion: id,
-                        outcome: "nothing to undo".to_owned(),
-                    });
+                    let outcome = "nothing to undo".to_owned();
+                    return Err(Refusal::Ended { promotion: id, outcome });
                 }
                 if promotion.is_past_grant() {
+                    let step = Step::Grant.to_string();
                     let hint = "ask for a promotion back".to_owned();
-                    return Err(Refusal::TooLate {
-                        promotion: id,
-                        step: Step::Grant.to_string(),
-                        hint,
-                    });
+                    return Err(Refusal::TooLate { promotion: id, step, hint });
                 }
                 self.roll_back_promotion(context, id, &rollback.why);
             }
@@ -479,12 +456,8 @@ impl Machine {
                     return Err(wrong_phase(scope, "a regrant under way"));
                 }
                 self.unreserve(context, &rollback.scope);
-                self.append_audit(
-                    context,
-                    "regrant_undone",
-                    &rollback.scope.to_string(),
-                    &rollback.why,
-                );
+                let subject = rollback.scope.to_string();
+                self.append_audit(context, "regrant_undone", &subject, &rollback.why);
             }
         }
         Ok(Outcome::Done)
@@ -523,12 +496,9 @@ impl Machine {
         scope: &ScopeId,
         by: PromotionId,
     ) {
-        let others: Vec<PromotionId> = self
-            .open_promotions()
-            .filter(|p| p.is_open() && p.scope == *scope && p.id != by && p.is_past_grant())
-            .map(|p| p.id)
-            .collect();
-        for id in others {
+        let is_granted =
+            |p: &&Promotion| p.is_open() && p.scope == *scope && p.id != by && p.is_past_grant();
+        for id in self.open_promotions().filter(is_granted).map(|p| p.id).collect::<Vec<_>>() {
             self.end_promotion(context, id, promotion::Outcome::Superseded { by });
         }
     }
@@ -538,17 +508,20 @@ impl Machine {
         &self,
         scope: &Scope,
         reservation: &Reservation,
-    ) -> std::collections::BTreeMap<RegionName, Position> {
-        scope
-            .policy
-            .members
-            .iter()
-            .filter_map(|region| {
-                let (_, report) = self.sink_of(region, &scope.id)?;
-                let sealed = report.sealed.filter(|s| s.token == reservation.token)?;
-                Some((region.clone(), sealed.end))
-            })
-            .collect()
+    ) -> BTreeMap<RegionName, Position> {
+        let seals =
+            self.reporting_sinks(scope).filter_map(|(region, it)| Some((region, it.sealed?)));
+        let current = seals.filter(|(_, seal)| seal.token == reservation.token);
+        current.map(|(region, seal)| (region.clone(), seal.end)).collect()
+    }
+
+    /// Returns each member region that has a fresh report on a scope, with that report.
+    pub(super) fn reporting_sinks<'a>(
+        &'a self,
+        scope: &'a Scope,
+    ) -> impl Iterator<Item = (&'a RegionName, &'a ScopeReport)> {
+        let members = scope.policy.members.iter();
+        members.filter_map(move |region| Some((region, self.sink_of(region, &scope.id)?.1)))
     }
 
     /// Returns the live session with a fresh report that keeps a scope in a region, and its report on the scope.
@@ -560,26 +533,14 @@ impl Machine {
         Some((session, session.report.scopes.get(id)?))
     }
 
-    fn require_no_foreign_token(&self, scope: &Scope) -> Result<(), Refusal> {
-        let seen = scope
-            .policy
-            .members
-            .iter()
-            .filter_map(|region| self.sink_of(region, &scope.id))
-            .map(|(_, report)| report.highest)
-            .max()
-            .unwrap_or_default();
-        if seen > scope.highest { Err(wrong_token(scope, seen, scope.highest)) } else { Ok(()) }
-    }
-
-    fn require_member(&self, scope: &Scope, region: &RegionName) -> Result<(), Refusal> {
+    pub(super) fn require_member(&self, scope: &Scope, region: &RegionName) -> Result<(), Refusal> {
         if scope.policy.members.contains(region) {
             return Ok(());
         }
         Err(Refusal::NotAMember {
             region: region.clone(),
             scope: scope.id.clone(),
-            members: join_regions(&scope.policy.members),
+            members: comma_list(&scope.policy.members),
         })
     }
 
@@ -636,10 +597,7 @@ impl Machine {
             .cloned()
             .collect();
         if !missing.is_empty() || ends.len() < scope.sinks_needed() {
-            return Err(Refusal::NotSealed {
-                scope: scope.id.clone(),
-                missing: join_regions(&missing),
-            });
+            return Err(not_sealed(scope, &missing));
         }
         let sinks = scope.policy.members.iter().filter(|_| !scope.id.is_application());
         let all_unsealed: Vec<RegionName> =
@@ -650,7 +608,7 @@ impl Machine {
             ends.values().max().copied().unwrap_or_default(),
             match all_unsealed.is_empty() {
                 true => String::new(),
-                false => format!(", not reached: {}", join_regions(&all_unsealed)),
+                false => format!(", not reached: {}", comma_list(&all_unsealed)),
             }
         );
         let scope = scope.id.clone();
@@ -668,12 +626,7 @@ impl Machine {
 }
 
 /// Marks a step as done.
-pub(super) fn finish_step(
-    promotion: &mut crate::model::promotion::Promotion,
-    step: Step,
-    at: Stamp,
-    note: String,
-) {
+pub(super) fn finish_step(promotion: &mut Promotion, step: Step, at: Stamp, note: String) {
     if let Some(record) = promotion.steps.iter_mut().find(|record| record.step == step) {
         record.state = StepState::Done { note };
         record.started.get_or_insert(at);
@@ -685,7 +638,11 @@ fn audit_subject(scope: &ScopeId, promotion: Option<PromotionId>) -> String {
     promotion.map_or_else(|| scope.to_string(), |id| format!("{scope} {id}"))
 }
 
-fn wrong_phase(scope: &Scope, needs: &str) -> Refusal {
+pub(super) fn not_at_step(promotion: PromotionId, step: Step) -> Refusal {
+    Refusal::NotAtStep { promotion, step: step.to_string() }
+}
+
+pub(super) fn wrong_phase(scope: &Scope, needs: &str) -> Refusal {
     Refusal::WrongPhase {
         scope: scope.id.clone(),
         phase: scope.phase.to_string(),
@@ -697,6 +654,6 @@ fn wrong_token(scope: &Scope, shown: Token, current: Token) -> Refusal {
     Refusal::WrongToken { scope: scope.id.clone(), shown, current }
 }
 
-fn join_regions(regions: &[RegionName]) -> String {
-    regions.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+fn not_sealed(scope: &Scope, missing: &[RegionName]) -> Refusal {
+    Refusal::NotSealed { scope: scope.id.clone(), missing: comma_list(missing) }
 }

@@ -3,10 +3,11 @@
 use super::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, PreferLeader, RemoveNode};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::restore::NodeAddress;
 use crate::model::users::{OperatorId, Role};
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use std::collections::BTreeSet;
 
 impl Machine {
@@ -26,14 +27,13 @@ impl Machine {
         address: &NodeAddress,
     ) -> Result<(), Refusal> {
         self.require_global_role(who, Role::Admin)?;
-        let invalid = |what, why| Err(Refusal::Invalid { what, why });
         let Some(cluster) = &self.cluster else { return Err(Refusal::NotFounded) };
         match cluster.config.region_of(address.node) {
             Some(other) if *other != address.region => {
-                invalid(format!("node {}", address.node), format!("is {other}'s"))
+                Err(invalid(format!("node {}", address.node), format!("is {other}'s")))
             }
             _ if !cluster.config.regions.contains_key(&address.region) => {
-                invalid(format!("region {}", address.region), "is not configured".to_owned())
+                Err(invalid(format!("region {}", address.region), "is not configured"))
             }
             _ => Ok(()),
         }
@@ -89,21 +89,15 @@ impl Machine {
         let distinct: BTreeSet<&RegionName> = prefer.regions.iter().collect();
         let unknown = prefer.regions.iter().find(|region| !self.regions.contains_key(*region));
         if let Some(region) = unknown {
-            return Err(Refusal::Invalid {
-                what: format!("region {region}"),
-                why: "is not configured".to_owned(),
-            });
+            return Err(invalid(format!("region {region}"), "is not configured"));
         }
         if distinct.len() != prefer.regions.len() {
-            return Err(Refusal::Invalid {
-                what: "regions".to_owned(),
-                why: "one is named twice".to_owned(),
-            });
+            return Err(invalid("regions", "one is named twice"));
         }
         self.preference.clone_from(&prefer.regions);
         context.touch(RecordKey::Preference);
-        let shown: Vec<&str> = prefer.regions.iter().map(RegionName::as_str).collect();
-        let shown = if shown.is_empty() { "none".to_owned() } else { shown.join(", ") };
+        let shown =
+            if prefer.regions.is_empty() { "none".to_owned() } else { comma_list(&prefer.regions) };
         self.append_audit(context, "leader_preference", "cluster", &shown);
         Ok(Outcome::Done)
     }

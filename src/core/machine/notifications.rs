@@ -1,21 +1,20 @@
 //! Records notification receipts, and applies the `on_silence` policy when approvers do not respond.
 
 use super::ApplyContext;
-use crate::machine::Machine;
 use crate::machine::diagnose::region_lost;
 use crate::machine::silence::Silence;
-use crate::machine::traffic;
+use crate::machine::{Machine, traffic};
 use crate::model::command::{CommandResult, NotificationResult, Outcome};
 use crate::model::notify::{CallKey, Event, RECEIPT_RETENTION, Receipt};
 use crate::model::promotion;
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::invalid;
 use crate::model::scope::{Mode, Scope};
-use crate::model::users::Role;
-use crate::model::users::{Actor, OperatorId};
+use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::feature::SHARED_PAGE_SINCE;
 use crate::types::region::Link;
+use crate::types::text::comma_list;
 use crate::types::time::Millis;
 
 impl Machine {
@@ -24,41 +23,39 @@ impl Machine {
     pub(super) fn notification_result(
         &mut self,
         context: &mut ApplyContext,
-        notification_result: &NotificationResult,
+        result: &NotificationResult,
     ) -> CommandResult {
-        let call = &notification_result.call;
+        let call = &result.call;
         let is_test = call.notice.event == Event::Test;
         match context.actor {
             Actor::Controller if !is_test => {}
             Actor::Person(id) if is_test && self.is_operator(id) => {}
-            other => {
-                return Err(Refusal::NotAllowed { who: other.to_string(), role: Role::Operator });
-            }
+            _ => return Err(context.not_allowed(Role::Operator)),
         }
         let known = self.cluster.as_ref().and_then(|c| c.config.driver(&call.driver));
         let Some(way) = known.map(|driver| driver.way.as_str()) else {
             let what = format!("driver {}", call.driver);
-            return Err(Refusal::Invalid { what, why: "is not configured".to_owned() });
+            return Err(invalid(what, "is not configured"));
         };
-        if notification_result.failed.as_ref().is_some_and(|why| why.len() > Receipt::WHY_MAX) {
+        if result.failed.as_ref().is_some_and(|why| why.len() > Receipt::WHY_MAX) {
             let why = format!("is longer than {} bytes", Receipt::WHY_MAX);
-            return Err(Refusal::Invalid { what: "reason".to_owned(), why });
+            return Err(invalid("reason", why));
         }
         let earlier = self.receipts.get(call);
         if earlier.is_some_and(Receipt::is_final) {
             return Ok(Outcome::Done); // Already delivered or refused.
         }
         let (event, driver) = (call.notice.event, &call.driver);
-        let refused = notification_result.refused && event == Event::Moving; // Drivers cannot refuse other events.
-        let tries = if notification_result.tries == 1 { "try" } else { "tries" };
-        let detail = match &notification_result.failed {
+        let refused = result.refused && event == Event::Moving; // Drivers cannot refuse other events.
+        let tries = if result.tries == 1 { "try" } else { "tries" };
+        let detail = match &result.failed {
             None => {
-                format!("{event}: {driver} ({way}) took it, {} {tries}", notification_result.tries)
+                format!("{event}: {driver} ({way}) took it, {} {tries}", result.tries)
             }
             Some(why) if refused => format!("{event}: {driver} ({way}) refuses: {why}"),
             Some(why) => format!("{event}: {driver} ({way}) did not take it: {why}"),
         };
-        if notification_result.failed.is_none() || refused || earlier.is_none() {
+        if result.failed.is_none() || refused || earlier.is_none() {
             let action = match event {
                 Event::Leads => "redirect",
                 Event::Moving => "ask",
@@ -69,14 +66,14 @@ impl Machine {
         if is_test {
             return Ok(Outcome::Done);
         }
-        if notification_result.failed.is_none() {
+        if result.failed.is_none() {
             self.record_first_notification(context, event, &call.notice.subject);
         }
         let receipt = Receipt {
             call: call.clone(),
             at: context.at,
-            tries: notification_result.tries,
-            failed: notification_result.failed.clone(),
+            tries: result.tries,
+            failed: result.failed.clone(),
             refused,
         };
         context.touch(RecordKey::Receipt(call.clone()));
@@ -133,25 +130,15 @@ impl Machine {
         id: PromotionId,
         silence: &Silence,
     ) {
-        let Some(promotion) = self.promotions.get(&id).cloned() else { return };
-        match self.check_bound_facts(&promotion) {
-            Ok(()) => {}
-            Err(Refusal::Void { differences, .. }) => {
-                return self.end_promotion(context, id, promotion::Outcome::Void { differences });
-            }
-            Err(_) => return, // A predicate blocks the promotion, so try again at a later tick.
+        if self.void_if_facts_changed(context, id).is_err() {
+            return; // The promotion is void, or a predicate blocks it and a later tick tries again.
         }
-        let names: Vec<String> = promotion.approvals.keys().map(ToString::to_string).collect();
+        let Some(promotion) = self.promotions.get(&id) else { return };
+        let Promotion { scope, from, to, people_needed, approvals, loss, .. } = promotion;
+        let (count, names) = (approvals.len(), comma_list(approvals.keys()));
+        let (after, loss) = (silence.after, loss.audited(scope));
         let detail = format!(
-            "{} {} -> {}: {} of {} people, {}, {} after somebody was rung; loss {}",
-            promotion.scope,
-            promotion.from,
-            promotion.to,
-            names.len(),
-            promotion.people_needed,
-            names.join(", "),
-            silence.after,
-            promotion.loss.audited(&promotion.scope)
+            "{scope} {from} -> {to}: {count} of {people_needed} people, {names}, {after} after somebody was rung; loss {loss}"
         );
         let people = silence.people;
         self.change_promotion(context, id, |promotion| promotion.people_needed = people);

@@ -1,6 +1,6 @@
 //! Promotion commands: request, deny and cancel, and the start and end of each step.
 
-use super::leases::finish_step;
+use super::leases::{finish_step, not_at_step, wrong_phase};
 use super::{ApplyContext, Machine};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::audit::sentence;
@@ -12,12 +12,11 @@ use crate::model::decision::Decision;
 use crate::model::plan::Step;
 use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepRecord, StepState};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, describe_differences};
 use crate::model::scope::{Mode, Phase, Scope};
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::CHECKS_SINCE;
-use crate::types::feature::LIVENESS_SINCE;
-use crate::types::position::Hash;
+use crate::types::feature::{CHECKS_SINCE, LIVENESS_SINCE};
+use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
@@ -42,25 +41,15 @@ impl Machine {
                 }
                 _ => (Requester::Controller, BTreeMap::new()),
             },
-            other => {
-                return Err(Refusal::NotAllowed { who: other.to_string(), role: Role::Operator });
-            }
+            _ => return Err(context.not_allowed(Role::Operator)),
         };
         if by.person().is_some() && request.kind == Kind::Emergency && is_blank(&request.reason) {
             return Err(Refusal::ReasonMissing { what: "an emergency".to_owned() });
         }
         self.require_named_holder(scope, request.from.as_ref())?;
         self.require_no_conflicting_promotion(request)?;
-        let decision = decide::decide(
-            self,
-            &MoveRequest {
-                kind: request.kind,
-                scope: request.scope.clone(),
-                to: request.to.clone(),
-                by,
-                promotion: None,
-            },
-        )?;
+        let wanted = MoveRequest::new(request.kind, &request.scope, &request.to, by);
+        let decision = decide::decide(self, &wanted)?;
         if decision.blocking().next().is_some() {
             return Err(Refusal::Predicates {
                 kind: request.kind,
@@ -96,7 +85,13 @@ impl Machine {
             && mode == Some(Mode::Auto)
             && (request.kind == Kind::Switchover || decision.people.0 == 0);
         let evidence = sentence::evidence(&decision);
-        let bundle = Hash::of(evidence.as_bytes());
+        let pending = |&step: &Step| StepRecord {
+            step,
+            attempt: 1,
+            state: StepState::Pending,
+            started: None,
+            ended: None,
+        };
         let promotion = Promotion {
             id,
             kind: request.kind,
@@ -109,20 +104,9 @@ impl Machine {
             expires_log: context.now() + limits.approval,
             expires_wall: context.at.wall + limits.approval,
             bound: self.bound_facts(&decision),
-            steps: decision
-                .plan
-                .steps
-                .iter()
-                .map(|step| StepRecord {
-                    step: *step,
-                    attempt: 1,
-                    state: StepState::Pending,
-                    started: None,
-                    ended: None,
-                })
-                .collect(),
+            steps: decision.plan.steps.iter().map(pending).collect(),
             plan: decision.plan,
-            evidence: bundle,
+            evidence: Hash::of(evidence.as_bytes()),
             people_needed: if is_automatic { 0 } else { decision.people.0 },
             approvals,
             state: State::Waiting,
@@ -195,11 +179,7 @@ impl Machine {
         promotion: &Promotion,
         outcome: promotion::Outcome,
     ) {
-        let draining = self
-            .scopes
-            .get(&promotion.scope)
-            .is_some_and(|scope| scope.moving == Some(promotion.id));
-        if draining {
+        if self.scopes.get(&promotion.scope).is_some_and(|it| it.moving == Some(promotion.id)) {
             self.change_scope(context, &promotion.scope, |scope| {
                 scope.moving = None;
                 if scope.phase == Phase::Draining {
@@ -222,10 +202,7 @@ impl Machine {
             promotion.state = State::Ended(outcome);
             promotion.ended = Some(at);
         });
-        match context.actor {
-            Actor::Node(_) => self.append_timed_audit(context, action, &id.to_string(), &detail), // A node is the actor only for a tick.
-            _ => self.append_audit(context, action, &id.to_string(), &detail),
-        }
+        self.append_end_audit(context, action, id, &detail);
     }
 
     pub(super) fn step_started(
@@ -239,11 +216,7 @@ impl Machine {
         let scope = promotion.scope.clone();
         if step.step == Step::Drain {
             if self.live_lease(&scope).is_none() {
-                return Err(Refusal::WrongPhase {
-                    scope: scope.clone(),
-                    phase: self.scope(&scope)?.phase.to_string(),
-                    needs: "a live lease".to_owned(),
-                });
+                return Err(wrong_phase(self.scope(&scope)?, "a live lease"));
             }
             self.change_scope(context, &scope, |scope| {
                 scope.phase = Phase::Draining;
@@ -272,8 +245,7 @@ impl Machine {
         let promotion = self.promotion(done.promotion)?.clone();
         self.require_step(&promotion, done.step, done.attempt, &StepState::Started)?;
         let at = context.at;
-        let wrong =
-            || Refusal::NotAtStep { promotion: done.promotion, step: done.step.to_string() };
+        let wrong = || not_at_step(done.promotion, done.step);
         let note = match (&done.done, done.step) {
             (Done::Barrier(end), Step::Drain) => {
                 self.verify_barrier(&promotion, *end)?;
@@ -331,8 +303,7 @@ impl Machine {
         let Promotion { id, scope, from, to, .. } = promotion;
         let found = self.scope(scope)?;
         if !found.is_idle() {
-            let (phase, needs) = (found.phase.to_string(), "a job between two runs".to_owned());
-            return Err(Refusal::WrongPhase { scope: scope.clone(), phase, needs });
+            return Err(wrong_phase(found, "a job between two runs"));
         }
         self.change_scope(context, scope, |scope| {
             scope.assigned = to.clone();
@@ -369,11 +340,7 @@ impl Machine {
     }
 
     /// Checks that the holder reports `end` as its barrier, and that the target's copy ends there too.
-    fn verify_barrier(
-        &self,
-        promotion: &Promotion,
-        end: crate::types::position::Position,
-    ) -> Result<(), Refusal> {
+    fn verify_barrier(&self, promotion: &Promotion, end: Position) -> Result<(), Refusal> {
         let report = |region: &RegionName| self.sink_of(region, &promotion.scope).map(|(_, r)| r);
         let stopped = report(&promotion.from).and_then(|report| report.barrier);
         let target = report(&promotion.to).map(|report| report.end).unwrap_or_default();
@@ -430,14 +397,11 @@ impl Machine {
         attempt: u32,
         state: &StepState,
     ) -> Result<(), Refusal> {
-        let at = promotion.state == State::Running
+        let is_current = promotion.state == State::Running
             && promotion
                 .current_step()
                 .is_some_and(|r| r.step == step && r.attempt == attempt && r.state == *state);
-        if at {
-            return Ok(());
-        }
-        Err(Refusal::NotAtStep { promotion: promotion.id, step: step.to_string() })
+        if is_current { Ok(()) } else { Err(not_at_step(promotion.id, step)) }
     }
 
     fn require_before_reserve(&self, promotion: &Promotion) -> Result<(), Refusal> {
@@ -503,10 +467,6 @@ fn describe(outcome: &promotion::Outcome) -> String {
         End::Denied { by, why } => format!("by {by}: {why}"),
         End::Cancelled { by } => format!("by {by}"),
         End::Expired => "nobody agreed in time".to_owned(),
-        End::Void { differences } => differences
-            .iter()
-            .map(|d| format!("{} was {}, is {}", d.field, d.bound, d.now))
-            .collect::<Vec<_>>()
-            .join("; "),
+        End::Void { differences } => describe_differences(differences),
     }
 }

@@ -5,8 +5,8 @@ use crate::model::command::{CommandResult, Outcome, Reconcile};
 use crate::model::reconcile::{
     End, Fates, ForksByRegion, Order, ReconcileResult, Reconciliation, digest,
 };
-use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::record::{RecordKey, Review};
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, Role};
 use crate::types::time::Millis;
@@ -23,11 +23,8 @@ impl Machine {
 
     /// Returns the forks that a scope's reachable sinks report.
     pub fn forks(&self, scope: &Scope) -> ForksByRegion {
-        let kept = scope.policy.members.iter().filter_map(|region| {
-            let (_, report) = self.sink_of(region, &scope.id)?;
-            (!report.forks.is_empty()).then(|| (region.clone(), report.forks.clone()))
-        });
-        kept.collect()
+        let with_forks = self.reporting_sinks(scope).filter(|(_, it)| !it.forks.is_empty());
+        with_forks.map(|(region, report)| (region.clone(), report.forks.clone())).collect()
     }
 
     /// Returns a scope's merge order, if its holder has not reported a result yet.
@@ -48,7 +45,7 @@ impl Machine {
         if ask.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what });
         }
-        let refuse = |why: String| Err(Refusal::Invalid { what: what.clone(), why });
+        let refuse = |why: String| Err(invalid(what.clone(), why));
         let forks = self.forks(scope);
         if forks.is_empty() {
             return refuse("nothing was cut off".to_owned());
@@ -118,9 +115,7 @@ impl Machine {
     ) {
         let Some(scope) = self.scopes.get(&known.scope) else { return };
         let all = scope.policy.members.iter().all(|r| self.sink_of(r, &scope.id).is_some());
-        let own = |review: &&crate::model::record::Review| {
-            review.scope == known.scope && review.decided.is_none()
-        };
+        let own = |review: &&Review| review.scope == known.scope && review.decided.is_none();
         let open: Vec<u64> = self.open_reviews().filter(own).map(|review| review.id).collect();
         if fates.quarantined > 0 {
             if open.is_empty() {
@@ -143,8 +138,10 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::world::{World, warm};
-    use crate::model::command::{ClaimReview, Command, DecideReview, PauseScope, Unpause};
+    use crate::machine::tests::world::{EAST, WEST, World, assert_refused, warm};
+    use crate::model::command::{
+        ClaimReview, Command, DecideReview, OpenReview, PauseScope, Unpause,
+    };
     use crate::model::config::CLUSTER_VERSION;
     use crate::model::report::{Fork, WorkerReport};
     use crate::model::scope::Mode;
@@ -152,9 +149,6 @@ mod tests {
     use crate::types::position::{Hash, Position};
     use crate::types::region::RegionName;
     use crate::types::token::Token;
-
-    const EAST: &str = "us-east-1";
-    const WEST: &str = "us-west-2";
 
     fn add_fork(report: &mut WorkerReport) {
         let token = Token { incarnation: 0, epoch: 1 };
@@ -176,7 +170,7 @@ mod tests {
         let mut world = World::current(Mode::Approve);
         world.worker_report_overrides.insert(WEST.into(), add_fork);
         world.advance(Millis::secs(10));
-        let open = crate::model::command::OpenReview { scope: warm(), what: "3 rows".into() };
+        let open = OpenReview { scope: warm(), what: "3 rows".into() };
         world.propose(Actor::Controller, Command::OpenReview(open)).answer.unwrap();
         let seen = digest(&world.machine.forks(world.scope()));
         (world, seen)
@@ -192,26 +186,16 @@ mod tests {
         orders(EAST)
     }
 
-    /// Proposes a user's command without letting the workers react to it.
-    fn propose_as(world: &mut World, who: &str, command: Command) -> CommandResult {
-        world.propose(Actor::Person(who.into()), command).answer
-    }
-
     #[test]
     fn merging_the_inspected_forks_decides_the_review() {
         let (mut world, seen) = world();
         assert!(world.run_as_user("guest", reconcile_command(seen, "look")).is_err());
         assert!(world.run_as_user("ana", reconcile_command(seen, " ")).is_err());
-        assert!(
-            world.run_as_user("ana", reconcile_command(Hash::ZERO, "look")).is_err(),
-            "other forks"
-        );
+        let response = world.run_as_user("ana", reconcile_command(Hash::ZERO, "look"));
+        assert!(response.is_err(), "other forks");
         assert_eq!(order(&world), None);
-        propose_as(&mut world, "ana", reconcile_command(seen, "looked at them")).unwrap();
-        assert!(
-            propose_as(&mut world, "ben", reconcile_command(seen, "too")).is_err(),
-            "one at a time"
-        );
+        world.propose_as("ana", reconcile_command(seen, "looked at them")).unwrap();
+        assert!(world.propose_as("ben", reconcile_command(seen, "too")).is_err(), "one at a time");
         assert_eq!(order(&world).map(|order| order.forks), Some(seen));
 
         world.merge_outcome = settled(0);
@@ -253,14 +237,13 @@ mod tests {
         assert!(world.run_as_user("guest", claim()).is_err());
         world.run_as_user("ana", claim()).unwrap();
         world.run_as_user("ana", claim()).unwrap();
-        let refused = world.run_as_user("ben", claim()).unwrap_err().to_string();
-        assert!(refused.contains("ana is at it"), "{refused}");
+        assert_refused(world.run_as_user("ben", claim()), "ana is at it");
         let decision = "looked at".to_owned();
-        world
-            .run_as_user("ben", Command::DecideReview(DecideReview { review: 1, decision }))
-            .unwrap();
+        let decide = Command::DecideReview(DecideReview { review: 1, decision });
+        world.run_as_user("ben", decide).unwrap();
         assert!(world.run_as_user("ana", claim()).is_err(), "it is decided");
     }
+
     #[test]
     fn single_region_role_cannot_act_on_the_whole_scope() {
         let (mut world, seen) = world();
@@ -284,7 +267,7 @@ mod tests {
                 reconcile_command(seen, " "),
             ];
             let denied = |answer: CommandResult| matches!(answer, Err(Refusal::NotAllowed { .. }));
-            commands.map(|command| denied(propose_as(world, "eve", command)))
+            commands.map(|command| denied(world.propose_as("eve", command)))
         };
         assert_eq!(denials(&mut world, &[WEST.into()], CLUSTER_VERSION), [true; 5]);
         assert_eq!(denials(&mut world, &all, CLUSTER_VERSION), [false; 5]);

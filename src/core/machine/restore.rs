@@ -5,17 +5,17 @@ use crate::machine::Machine;
 use crate::model::audit;
 use crate::model::command::{CommandResult, Outcome};
 use crate::model::config::ClusterId;
-use crate::model::promotion::{self, Difference, PromotionId, State};
+use crate::model::promotion::{self, Difference, Promotion, State};
 use crate::model::record::{Record, RecordKey, RecordRef};
-use crate::model::refusal::Refusal;
-use crate::model::restore::Begin;
-use crate::model::restore::{Act, Finish, Progress, Restore, Restored};
-use crate::model::rules::Change;
+use crate::model::refusal::{Refusal, invalid};
+use crate::model::restore::{Act, Begin, Finish, Progress, Restore, Restored};
+use crate::model::rules::{self, Change};
 use crate::model::scope::{Phase, Scope, ScopeId};
 use crate::model::session::Session;
 use crate::model::users::Role;
-use crate::types::position::Hash;
-use crate::types::position::Position;
+use crate::types::position::{Hash, Position};
+use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use std::collections::BTreeSet;
 
 impl Machine {
@@ -134,7 +134,7 @@ impl Machine {
                 | Record::AuditHead(_)
                 | Record::AuditMarks(_)
                 | Record::Restored(_) => {
-                    return Err(invalid("record", "stands at the backup's beginning".to_owned()));
+                    return Err(invalid("record", "stands at the backup's beginning"));
                 }
                 _ => {}
             }
@@ -232,34 +232,22 @@ impl Machine {
     /// Ends all open promotions and rule changes, because their approvals were given to another cluster. A promotion
     /// past its grant ends as done, and its scope stays in the new region.
     fn end_open_requests(&mut self, context: &mut ApplyContext, from: ClusterId, to: ClusterId) {
-        let open: Vec<(PromotionId, promotion::Outcome)> = self
-            .promotions
-            .values()
-            .filter(|p| p.is_open())
-            .map(|p| {
-                let outcome = match (&p.state, p.is_past_grant()) {
-                    (_, true) => promotion::Outcome::Done,
-                    (State::Waiting, false) => promotion::Outcome::Void {
-                        differences: vec![Difference {
-                            field: "cluster".to_owned(),
-                            bound: from.to_string(),
-                            now: to.to_string(),
-                        }],
-                    },
-                    (_, false) => promotion::Outcome::RolledBack {
-                        why: "the cluster was restored from a backup".to_owned(),
-                    },
-                };
-                (p.id, outcome)
-            })
-            .collect();
-        for (id, outcome) in open {
+        const REASON: &str = "the cluster was restored from a backup";
+        let (field, bound, now) = ("cluster".to_owned(), from.to_string(), to.to_string());
+        let differences = vec![Difference { field, bound, now }];
+        let outcome = |it: &Promotion| match it.state {
+            _ if it.is_past_grant() => promotion::Outcome::Done,
+            State::Waiting => promotion::Outcome::Void { differences: differences.clone() },
+            _ => promotion::Outcome::RolledBack { why: REASON.to_owned() },
+        };
+        let open = self.promotions.values().filter(|it| it.is_open());
+        for (id, outcome) in open.map(|it| (it.id, outcome(it))).collect::<Vec<_>>() {
             self.end_promotion(context, id, outcome);
         }
         let rules: Vec<_> =
             self.rules.values().filter(|rule| rule.is_open()).map(|rule| rule.id).collect();
         for id in rules {
-            self.void_rule(context, id, "the cluster was restored from a backup");
+            self.end_rule(context, id, rules::Outcome::Void { why: REASON.to_owned() });
         }
     }
 
@@ -350,22 +338,12 @@ impl Machine {
         if self.restored.is_none() || has_current_epoch {
             return Ok(());
         }
-        let ends: Vec<_> = scope
-            .policy
-            .members
-            .iter()
-            .filter_map(|region| {
-                let (_, report) = self.sink_of(region, &scope.id)?;
-                Some((region.clone(), report.end))
-            })
-            .collect();
+        let ends: Vec<_> =
+            self.reporting_sinks(scope).map(|(region, it)| (region.clone(), it.end)).collect();
         if ends.len() < scope.sinks_needed() {
-            let reporting = |region| ends.iter().any(|(reporting, _)| reporting == region);
-            let silent: Vec<String> = (scope.policy.members.iter())
-                .filter(|region| !reporting(*region))
-                .map(ToString::to_string)
-                .collect();
-            return Err(Refusal::NotSealed { scope: scope.id.clone(), missing: silent.join(", ") });
+            let is_silent = |region: &&RegionName| self.sink_of(region, &scope.id).is_none();
+            let missing = comma_list(scope.policy.members.iter().filter(is_silent));
+            return Err(Refusal::NotSealed { scope: scope.id.clone(), missing });
         }
         let own = session.report.scopes.get(&scope.id).map(|r| r.end).unwrap_or(Position::START);
         match ends.into_iter().max_by_key(|(_, end)| end.seq) {
@@ -378,10 +356,6 @@ impl Machine {
             _ => Ok(()),
         }
     }
-}
-
-fn invalid(what: &str, why: String) -> Refusal {
-    Refusal::Invalid { what: what.to_owned(), why }
 }
 
 /// Returns a backup of the state machine: its header and its records, or `None` before initialization. Audit entries

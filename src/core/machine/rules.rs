@@ -1,5 +1,6 @@
 //! Rule changes: requested, approved, applied on the last approval, or ended otherwise.
 
+use super::promotions::is_blank;
 use super::{ApplyContext, LEGACY_COMMAND_HASH, Machine};
 use crate::model::command::{
     ApproveRules, CancelRules, CommandResult, DenyRules, Outcome, ProposeRules,
@@ -7,10 +8,10 @@ use crate::model::command::{
 use crate::model::config::CLUSTER_VERSION;
 use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::restore::Progress;
 use crate::model::rules::{self, Change, RuleChange, RuleId, State};
-use crate::model::users::{Actor, OperatorId, Role};
+use crate::model::users::{OperatorId, Role};
 use crate::types::feature::{COMMAND_ENCODING_SINCE, MASKED_SECRETS_SINCE, SUPERSEDING_SINCE};
 use std::collections::BTreeMap;
 
@@ -64,18 +65,12 @@ impl Machine {
         let id = RuleId(self.rules.last_key_value().map_or(1, |(last, _)| last.0 + 1));
         let limits = self.limits();
         // A restore request never expires, because the cluster needs it until it is approved.
-        let expires = match change {
-            Change::Restore { .. } => None,
-            Change::ClusterVersion { .. }
-            | Change::Drain { .. }
-            | Change::Switchover { .. }
-            | Change::Adopt
-            | Change::Configuration { .. } => {
-                Some((context.now() + limits.approval, context.at.wall + limits.approval))
-            }
-        };
+        let is_restore = matches!(change, Change::Restore { .. });
+        let expires = (!is_restore)
+            .then(|| (context.now() + limits.approval, context.at.wall + limits.approval));
         let reason = reason.filter(|reason| !reason.trim().is_empty());
         let approval = Approval { at: context.at, reason: reason.clone(), certificate: None };
+        let config = self.cluster.as_ref().map(|cluster| &cluster.config);
         let rule = RuleChange {
             id,
             change,
@@ -83,10 +78,7 @@ impl Machine {
             reason,
             opened: context.at,
             expires,
-            people_needed: self
-                .cluster
-                .as_ref()
-                .map_or(0, |c| c.config.approvals_for_rule_change()),
+            people_needed: config.map_or(0, |it| it.approvals_for_rule_change()),
             approvals: BTreeMap::from([(who.clone(), approval)]),
             state: State::Waiting,
             ended: None,
@@ -114,13 +106,11 @@ impl Machine {
         if rule.approvals.contains_key(&operator) {
             return Err(Refusal::SamePersonRule { operator, rule: rule.id });
         }
-        let blank = |reason: &Option<String>| reason.as_deref().is_none_or(|r| r.trim().is_empty());
-        if rule.approvals.values().all(|a| blank(&a.reason)) && blank(&approve.reason) {
+        if rule.approvals.values().all(|a| is_blank(&a.reason)) && is_blank(&approve.reason) {
             return Err(Refusal::ReasonMissing { what: format!("approving {}", rule.id) });
         }
-        let revoked = self.revoked_rule_approver(&rule).map(|revoked| Refusal::Invalid {
-            what: rule.id.to_string(),
-            why: format!("{} {}", revoked.field, revoked.now),
+        let revoked = self.revoked_rule_approver(&rule).map(|revoked| {
+            invalid(rule.id.to_string(), format!("{} {}", revoked.field, revoked.now))
         });
         if let Some(refusal) = revoked.or(self.validate_change(&rule.change).err()) {
             let why = refusal.to_string();
@@ -252,8 +242,9 @@ impl Machine {
         }
     }
 
-    /// Replaces the outcome of an approved rule change whose scheduled switchover was cancelled or missed.
-    pub(super) fn record_scheduled_outcome(
+    /// Sets a rule change's outcome without auditing it. A scheduled switchover that is cancelled or missed replaces the
+    /// outcome `applied` in this way.
+    pub(super) fn set_rule_outcome(
         &mut self,
         context: &mut ApplyContext,
         id: RuleId,
@@ -266,21 +257,15 @@ impl Machine {
         });
     }
 
-    fn end_rule(&mut self, context: &mut ApplyContext, id: RuleId, outcome: rules::Outcome) {
-        let at = context.at;
+    pub(super) fn end_rule(
+        &mut self,
+        context: &mut ApplyContext,
+        id: RuleId,
+        outcome: rules::Outcome,
+    ) {
         let (action, detail) = (outcome.as_str(), outcome.to_string());
-        self.change_rule(context, id, |rule| {
-            rule.state = State::Ended(outcome);
-            rule.ended = Some(at);
-        });
-        match context.actor {
-            Actor::Node(_) => self.append_timed_audit(context, action, &id.to_string(), &detail), // A node is the actor only for a tick.
-            _ => self.append_audit(context, action, &id.to_string(), &detail),
-        }
-    }
-
-    pub(super) fn void_rule(&mut self, context: &mut ApplyContext, id: RuleId, why: &str) {
-        self.end_rule(context, id, rules::Outcome::Void { why: why.to_owned() });
+        self.set_rule_outcome(context, id, outcome);
+        self.append_end_audit(context, action, id, &detail);
     }
 
     fn change_rule(
@@ -312,19 +297,17 @@ impl Machine {
 
     /// Checks that a change is valid in the current state.
     fn validate_change(&self, change: &Change) -> Result<(), Refusal> {
-        let invalid =
-            |what: &str, why: String| Err(Refusal::Invalid { what: what.to_owned(), why });
         match change {
             Change::ClusterVersion { from, to } => {
                 let has = self.cluster.as_ref().map_or(0, |cluster| cluster.version);
                 match (*from == has, *to) {
-                    (false, _) => invalid("from", format!("the cluster's version is {has}")),
+                    (false, _) => Err(invalid("from", format!("the cluster's version is {has}"))),
                     (true, to) if to > CLUSTER_VERSION => {
                         Err(Refusal::Version { needs: to, has: CLUSTER_VERSION })
                     }
                     // Versions rise by one at a time, because each release is tested only with that step.
                     (true, to) if to != has + 1 => {
-                        invalid("to", format!("{to} does not follow {has}"))
+                        Err(invalid("to", format!("{to} does not follow {has}")))
                     }
                     (true, _) => Ok(()),
                 }
@@ -336,7 +319,7 @@ impl Machine {
                 {
                     Ok(())
                 }
-                _ => invalid("backup", "this cluster does not wait for it".to_owned()),
+                _ => Err(invalid("backup", "this cluster does not wait for it")),
             },
             Change::Drain { region, span } => self.may_drain(region, *span),
             Change::Switchover { scope, to, at } => self.may_schedule(scope, to, *at),
@@ -349,12 +332,8 @@ impl Machine {
         let Some(cluster) = &mut self.cluster else { return };
         let before = std::mem::replace(&mut cluster.version, version);
         context.touch(RecordKey::Cluster);
-        self.append_audit(
-            context,
-            "cluster_version",
-            &version.to_string(),
-            &format!("was {before}"),
-        );
+        let detail = format!("was {before}");
+        self.append_audit(context, "cluster_version", &version.to_string(), &detail);
         if before < COMMAND_ENCODING_SINCE && version >= COMMAND_ENCODING_SINCE {
             for request in self.requests.values_mut() {
                 request.command = LEGACY_COMMAND_HASH;

@@ -4,7 +4,7 @@ use super::{ApplyContext, Machine};
 use crate::model::notify::NOTICE_AGE_MAX;
 use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::rules::{self, RuleChange, RuleId};
 use crate::model::schedule::{ATTEMPT_WINDOW, SCHEDULE_AHEAD_MAX, Scheduled};
 use crate::model::scope::{Scope, ScopeId};
@@ -27,8 +27,7 @@ impl Machine {
         to: &RegionName,
         at: WallTime,
     ) -> Result<(), Refusal> {
-        let refuse =
-            |why: String| Err(Refusal::Invalid { what: format!("moving {id} at {at}"), why });
+        let refuse = |why: String| Err(invalid(format!("moving {id} at {at}"), why));
         let policy = &self.scope(id)?.policy;
         let home = policy.residency.as_ref().is_none_or(|home| home == to);
         let now = self.clock.now.wall;
@@ -80,10 +79,8 @@ impl Machine {
         let scheduled =
             self.schedule.get(&scope.id).filter(|it| it.is_due(context.at) && it.to == *to);
         if let Some(it) = scheduled {
-            return Some((
-                it.by.clone(),
-                rules::inherited_approvals(&it.people, it.rule, context.at),
-            ));
+            let approvals = rules::inherited_approvals(&it.people, it.rule, context.at);
+            return Some((it.by.clone(), approvals));
         }
         let drain = self.covering_drain(scope, to)?;
         Some((drain.by.clone(), rules::inherited_approvals(&drain.people, drain.rule, context.at)))
@@ -110,19 +107,11 @@ impl Machine {
             self.require_global_role(who, Role::Approver)?;
         }
         let scope = found.scope.clone();
-        self.append_audit(
-            context,
-            "cancelled",
-            &rule.to_string(),
-            &format!("{scope} stays where it is"),
-        );
+        let detail = format!("{scope} stays where it is");
+        self.append_audit(context, "cancelled", &rule.to_string(), &detail);
         self.unschedule(context, &scope);
         if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
-            self.record_scheduled_outcome(
-                context,
-                rule,
-                rules::Outcome::Cancelled { by: who.clone() },
-            );
+            self.set_rule_outcome(context, rule, rules::Outcome::Cancelled { by: who.clone() });
         }
         Ok(true)
     }
@@ -144,11 +133,7 @@ impl Machine {
             let detail = format!("{} did not go to {} at {}", it.scope, it.to, it.at);
             self.append_timed_audit(context, "missed", &it.rule.to_string(), &detail);
             if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
-                self.record_scheduled_outcome(
-                    context,
-                    it.rule,
-                    rules::Outcome::Void { why: detail },
-                );
+                self.set_rule_outcome(context, it.rule, rules::Outcome::Void { why: detail });
             }
             context.touch(RecordKey::Scheduled(it.scope.clone()));
             self.schedule.insert(it.scope.clone(), Scheduled { missed: Some(now), ..it });

@@ -9,13 +9,12 @@ use crate::model::command::{
 };
 use crate::model::reconcile::ReconcileResult;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
 use crate::model::session::{Session, SessionKey, Stall, split_worker_name};
 use crate::model::users::{Actor, Role};
-use crate::types::feature::APPLICATIONS_SINCE;
-use crate::types::feature::{RELEASE_TIME_SINCE, SEVERAL_WORKERS_SINCE};
+use crate::types::feature::{APPLICATIONS_SINCE, RELEASE_TIME_SINCE, SEVERAL_WORKERS_SINCE};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Timing};
 
@@ -85,7 +84,7 @@ impl Machine {
             return Ok(());
         }
         let why = format!("an application may report only its role in {scope}");
-        Err(Refusal::Invalid { what: "report".to_owned(), why })
+        Err(invalid("report", why))
     }
 
     /// Renews a session and its leases. Each session and scope is looked up as rarely as possible, because lookups
@@ -105,7 +104,7 @@ impl Machine {
             return Err(Refusal::NoSession { session: name() });
         };
         if !is_actor_in_region(context, &session.region) {
-            return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
+            return Err(context.not_allowed(Role::Admin));
         }
         if session.barred {
             return Err(Refusal::Barred { session: name() });
@@ -206,7 +205,7 @@ impl Machine {
         if own {
             return Ok(());
         }
-        Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin })
+        Err(context.not_allowed(Role::Admin))
     }
 
     pub(super) fn region_of(&self, session: &SessionKey) -> Option<&RegionName> {
@@ -433,13 +432,10 @@ fn is_actor_in_region(context: &ApplyContext, region: &RegionName) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::world::{World, warm};
+    use crate::machine::tests::world::{EAST, WEST, World, warm};
     use crate::model::command::{Command, Release};
     use crate::model::session::{WorkerAddresses, worker_name};
     use crate::types::position::Position;
-
-    const EAST: &str = "us-east-1";
-    const WEST: &str = "us-west-2";
 
     /// Opens a session in the west with the east worker's id. Returns the east's session, and whether it is barred.
     fn open_session_with_same_id(world: &mut World, west: &str) -> (SessionKey, bool) {

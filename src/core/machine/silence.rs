@@ -55,6 +55,7 @@ impl Silence {
 
 impl fmt::Display for Silence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let after = self.after;
         let enough = match self.people {
             1 => "one person is enough".to_owned(),
             people => format!("{people} people are enough"),
@@ -68,18 +69,10 @@ impl fmt::Display for Silence {
             }
             (Some((None, _)), _) => f.write_str("is no answer here: what may be lost is not known"),
             (None, None) => {
-                write!(
-                    f,
-                    "{enough} {} after somebody was notified; nobody has been yet",
-                    self.after
-                )
+                write!(f, "{enough} {after} after somebody was notified; nobody has been yet")
             }
             (None, Some(at)) => {
-                write!(
-                    f,
-                    "{enough} from {} on, {} after somebody was notified",
-                    at.wall, self.after
-                )
+                write!(f, "{enough} from {} on, {after} after somebody was notified", at.wall)
             }
         }
     }

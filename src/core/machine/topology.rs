@@ -5,9 +5,9 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::config::ClusterConfig;
-use crate::model::promotion::{self, Difference, PromotionId};
+use crate::model::promotion::{self, Difference};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::report::RegionRecord;
 use crate::model::rules::RuleId;
 use crate::model::scope::{Pause, Phase, Scope, ScopeId, ScopePolicy, Tier};
@@ -28,7 +28,7 @@ impl Machine {
 
     /// Checks that the scopes' current holders fit a new configuration.
     pub(super) fn validate_placement(&self, config: &ClusterConfig) -> Result<(), Refusal> {
-        let refuse = |why: String| Err(Refusal::Invalid { what: "configuration".to_owned(), why });
+        let refuse = |why: String| Err(invalid("configuration", why));
         for (id, scope) in &self.scopes {
             let policy = config.scopes.get(id);
             if policy.is_some() && self.is_retiring(id) {
@@ -122,12 +122,8 @@ impl Machine {
             // Workers learn of the retirement through a new configuration version.
             self.cluster.iter_mut().for_each(|cluster| cluster.config.version += 1);
             context.touch(RecordKey::Cluster);
-            self.append_timed_audit(
-                context,
-                "retired",
-                &id.to_string(),
-                "its data stays on the workers",
-            );
+            let detail = "its data stays on the workers";
+            self.append_timed_audit(context, "retired", &id.to_string(), detail);
             self.end_drains(context);
         }
     }
@@ -145,8 +141,8 @@ impl Machine {
         let Some(pause) = scope.pause.as_ref().filter(|it| !it.is_over(self.clock.now)) else {
             return self.is_retiring(&scope.id);
         };
-        let mut copies = scope.policy.members.iter().filter_map(|it| self.sink_of(it, &scope.id));
-        copies.all(|(_, report)| report.sealed_at > pause.at.wall + DELIVERY_MARGIN)
+        self.reporting_sinks(scope)
+            .all(|(_, report)| report.sealed_at > pause.at.wall + DELIVERY_MARGIN)
     }
 
     pub(super) fn add_region(&mut self, context: &mut ApplyContext, name: &RegionName) {
@@ -181,21 +177,14 @@ impl Machine {
         depends: impl Fn(&promotion::Promotion) -> bool,
         field: &str,
     ) {
-        let open: Vec<(PromotionId, bool)> = self
-            .open_promotions()
-            .filter(|it| depends(it))
-            .map(|it| (it.id, it.is_past_grant()))
-            .collect();
-        for (id, is_granted) in open {
+        let open = self.open_promotions().filter(|it| depends(it));
+        for (id, is_granted) in open.map(|it| (it.id, it.is_past_grant())).collect::<Vec<_>>() {
             let (field, bound, now) =
                 (field.to_owned(), "configured".to_owned(), "removed".to_owned());
             let void =
                 promotion::Outcome::Void { differences: vec![Difference { field, bound, now }] };
-            self.end_promotion(
-                context,
-                id,
-                if is_granted { promotion::Outcome::Done } else { void },
-            );
+            let outcome = if is_granted { promotion::Outcome::Done } else { void };
+            self.end_promotion(context, id, outcome);
         }
     }
 }

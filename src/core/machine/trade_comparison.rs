@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, CompareTrades, Outcome};
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::trade_comparison::ComparedTrades;
 
@@ -17,7 +17,7 @@ impl Machine {
         if !found.is_within_limits() {
             let (most, bytes) = (ComparedTrades::NAMED_MAX, ComparedTrades::NAME_BYTES_MAX);
             let why = format!("has more than {most} entries, or one longer than {bytes} bytes");
-            return Err(Refusal::Invalid { what: "the list of conflicts".to_owned(), why });
+            return Err(invalid("the list of conflicts", why));
         }
         let Some(region) = self.region_of(&compared.session) else {
             return Err(Refusal::NoSession { session: compared.session.to_string() });

@@ -17,8 +17,7 @@
 mod tests;
 
 use crate::machine::Machine;
-use crate::model::notify::Lead;
-use crate::model::notify::{CallKey, Event, Notice, NoticeKey, PendingDelivery, Receipt};
+use crate::model::notify::{CallKey, Event, Lead, Notice, NoticeKey, PendingDelivery, Receipt};
 use crate::model::plan::Step;
 use crate::model::promotion::{Promotion, StepState};
 use crate::model::scope::{Epoch, Scope, ScopeId};
@@ -38,19 +37,20 @@ fn arrival_epoch(scope: &Scope) -> Option<(&Epoch, Option<&RegionName>)> {
 fn redirect_notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
     let (epoch, from) = arrival_epoch(scope)?;
     let promotion = epoch.promotion.and_then(|id| machine.promotions().get(&id));
-    let step = promotion.and_then(|p| p.steps.iter().find(|record| record.step == Step::Redirect));
+    let step = promotion.and_then(|p| p.step(Step::Redirect));
     if step.is_some_and(|record| record.state == StepState::Pending) {
         return None;
     }
-    let subject = Name::new(scope.id.to_string());
-    let key = NoticeKey { subject, event: Event::Leads, at: epoch.at.log };
+    let key = NoticeKey::new(&scope.id, Event::Leads, epoch.at.log);
     let text = format!("{} leads {}, under token {}", epoch.region, scope.id, epoch.token);
     let (region, token) = (epoch.region.clone(), epoch.token);
-    let mut message = Notice::new(key, epoch.at, text);
-    message.urgent = true;
-    message.scope = Some(scope.id.clone());
-    message.leads = Some(Lead { region, from: from.cloned(), token });
-    Some(message)
+    let leads = Some(Lead { region, from: from.cloned(), token });
+    Some(Notice {
+        urgent: true,
+        scope: Some(scope.id.clone()),
+        leads,
+        ..Notice::new(key, epoch.at, text)
+    })
 }
 
 /// Returns the calls to drivers that have not redirected a scope yet, each with its last error, if any.
@@ -100,14 +100,15 @@ fn preflight_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> 
     }
     let (at, scope) = (promotion.agreed?, machine.scopes().get(&promotion.scope)?);
     let Promotion { id, kind, from, to, .. } = promotion;
-    let key = NoticeKey { subject: Name::new(id.to_string()), event: Event::Moving, at: at.log };
+    let key = NoticeKey::new(id, Event::Moving, at.log);
     let text = format!("{id} {kind} {} {from} → {to}: may it go?", scope.id);
-    let mut message = Notice::new(key, at, text);
-    message.urgent = true;
-    message.scope = Some(scope.id.clone());
-    message.leads =
-        Some(Lead { region: to.clone(), from: Some(from.clone()), token: scope.highest });
-    Some(message)
+    let leads = Some(Lead { region: to.clone(), from: Some(from.clone()), token: scope.highest });
+    Some(Notice {
+        urgent: true,
+        scope: Some(scope.id.clone()),
+        leads,
+        ..Notice::new(key, at, text)
+    })
 }
 
 /// Returns the preflight call to each driver that may refuse a promotion, with its receipt, if any.

@@ -1,24 +1,20 @@
 //! Commands for reports, links, pauses, reviews and the cluster version, and the periodic tick.
 
 use super::{ApplyContext, Machine, REQUEST_RETENTION};
-use crate::machine::decide;
-use crate::machine::diagnose;
-use crate::machine::lease_expiry;
+use crate::machine::{decide, diagnose, lease_expiry};
 use crate::model::command::{
     ClaimReview, CommandResult, DecideReview, OpenReview, Outcome, PauseScope, Report, SetLink,
     Unpause,
 };
 use crate::model::config::CLUSTER_VERSION;
-use crate::model::decision::Predicate;
-use crate::model::decision::{PredicateName, Verdict};
+use crate::model::decision::{Predicate, PredicateName, Verdict};
 use crate::model::promotion::{self, Difference, Promotion, PromotionId, State};
 use crate::model::record::{RecordKey, Review};
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Refusal, invalid};
 use crate::model::scope::{Mode, PAUSE_MAX, Pause, Scope, ScopeId};
-use crate::model::session::SessionKey;
+use crate::model::session::Session;
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::LIVENESS_SINCE;
-use crate::types::feature::REVIEW_LIMIT_SINCE;
+use crate::types::feature::{LIVENESS_SINCE, REVIEW_LIMIT_SINCE};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 
@@ -29,16 +25,12 @@ pub(super) const MAX_REVIEWS_KEPT: usize = 1000;
 
 impl Machine {
     pub(super) fn report(&mut self, context: &mut ApplyContext, report: &Report) -> CommandResult {
-        let own = match context.actor {
-            Actor::Node(id) => self
-                .cluster
-                .as_ref()
-                .and_then(|cluster| cluster.config.region_of(*id))
-                .is_some_and(|region| *region == report.region),
-            _ => false,
+        let sender = match (context.actor, &self.cluster) {
+            (Actor::Node(id), Some(cluster)) => cluster.config.region_of(*id),
+            _ => None,
         };
-        if !own {
-            return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
+        if sender != Some(&report.region) {
+            return Err(context.not_allowed(Role::Admin));
         }
         let now = context.now();
         let fresh = self.limits().report_fresh;
@@ -119,14 +111,11 @@ impl Machine {
             return Err(Refusal::ReasonMissing { what: "a pause".to_owned() });
         }
         if pause.span == Millis::ZERO || pause.span > PAUSE_MAX {
-            return Err(Refusal::Invalid {
-                what: "the pause's length".to_owned(),
-                why: format!(
-                    "{} is not between 1 ms and {}",
-                    self.format_duration(pause.span),
-                    self.format_duration(PAUSE_MAX)
-                ),
-            });
+            let (span, most) = (self.format_duration(pause.span), self.format_duration(PAUSE_MAX));
+            return Err(invalid(
+                "the pause's length",
+                format!("{span} is not between 1 ms and {most}"),
+            ));
         }
         let record = Pause {
             owner: owner.to_string(),
@@ -150,10 +139,7 @@ impl Machine {
         let scope = self.scope(&unpause.scope)?;
         self.require_scope_role(&who, Role::Operator, &unpause.scope)?;
         if scope.pause.is_none() {
-            return Err(Refusal::Invalid {
-                what: unpause.scope.to_string(),
-                why: "is not paused".to_owned(),
-            });
+            return Err(invalid(unpause.scope.to_string(), "is not paused"));
         }
         self.change_scope(context, &unpause.scope, |scope| scope.pause = None);
         self.append_audit(context, "resume", &unpause.scope.to_string(), "pause ended by hand");
@@ -166,7 +152,7 @@ impl Machine {
         open: &OpenReview,
     ) -> CommandResult {
         if !matches!(context.actor, Actor::Worker(_) | Actor::Controller) {
-            return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
+            return Err(context.not_allowed(Role::Admin));
         }
         self.scope(&open.scope)?;
         let id = self.create_review(context, &open.scope, open.what.clone());
@@ -198,12 +184,11 @@ impl Machine {
         id: u64,
     ) -> Result<(OperatorId, &Review), Refusal> {
         let who = context.require_user(Role::Approver)?;
-        let invalid =
-            |why: &str| Refusal::Invalid { what: format!("review {id}"), why: why.to_owned() };
-        let review = self.reviews.get(&id).ok_or_else(|| invalid("does not exist"))?;
+        let refusal = |why: &str| invalid(format!("review {id}"), why);
+        let review = self.reviews.get(&id).ok_or_else(|| refusal("does not exist"))?;
         self.require_scope_role(&who, Role::Approver, &review.scope)?;
         match review.decided {
-            Some(_) => Err(invalid("was decided before")),
+            Some(_) => Err(refusal("was decided before")),
             None => Ok((who, review)),
         }
     }
@@ -216,18 +201,14 @@ impl Machine {
     ) -> CommandResult {
         let (who, review) = self.authorize_review(context, claim.review)?;
         if let Some((other, since)) = review.claimed.as_ref().filter(|(other, _)| *other != who) {
-            return Err(Refusal::Invalid {
-                what: format!("review {}", claim.review),
-                why: format!("{other} is at it since {}", since.wall),
-            });
+            return Err(invalid(
+                format!("review {}", claim.review),
+                format!("{other} is at it since {}", since.wall),
+            ));
         }
         let at = context.at;
-        self.append_audit(
-            context,
-            "review_claimed",
-            &claim.review.to_string(),
-            "somebody looks at it",
-        );
+        let detail = "somebody looks at it";
+        self.append_audit(context, "review_claimed", &claim.review.to_string(), detail);
         self.change_review(context, claim.review, |review| review.claimed = Some((who, at)));
         Ok(Outcome::Done)
     }
@@ -273,10 +254,10 @@ impl Machine {
             return Err(Refusal::Version { needs: version, has });
         }
         if !self.sessions.is_empty() || self.scopes.values().any(|s| !s.history.is_empty()) {
-            return Err(Refusal::Invalid {
-                what: "cluster version".to_owned(),
-                why: "is raised by people: cryptorun cluster upgrade --finalise".to_owned(),
-            });
+            return Err(invalid(
+                "cluster version",
+                "is raised by people: cryptorun cluster upgrade --finalise",
+            ));
         }
         self.raise_version(context, version);
         Ok(Outcome::Done)
@@ -299,13 +280,10 @@ impl Machine {
         self.finish_retirements(context);
         self.void_obsolete_requests(context);
         self.apply_on_silence(context);
-        let pause_expired: Vec<ScopeId> = self
-            .scopes
-            .values()
-            .filter(|scope| scope.pause.as_ref().is_some_and(|pause| pause.is_over(now)))
-            .map(|scope| scope.id.clone())
-            .collect();
-        for id in pause_expired {
+        let is_over = |scope: &&Scope| scope.pause.as_ref().is_some_and(|pause| pause.is_over(now));
+        let unpaused: Vec<ScopeId> =
+            self.scopes.values().filter(is_over).map(|scope| scope.id.clone()).collect();
+        for id in unpaused {
             self.change_scope(context, &id, |scope| scope.pause = None);
             self.append_timed_audit(context, "resume", &id.to_string(), "pause ran out");
         }
@@ -371,17 +349,13 @@ impl Machine {
     fn prune(&mut self, context: &mut ApplyContext) {
         let Some(timing) = self.timing().copied() else { return };
         let now = context.now();
-        let gone: Vec<SessionKey> = self
-            .sessions
-            .values()
-            .filter(|s| {
-                now >= lease_expiry::session_expires(s, &timing)
-                    && !self.index.holds_any_lease(&s.key)
-            })
-            .filter(|s| self.original_of(s).is_none())
-            .map(|s| s.key.clone())
-            .collect();
-        for key in gone {
+        let is_removable = |session: &&Session| {
+            now >= lease_expiry::session_expires(session, &timing)
+                && !self.index.holds_any_lease(&session.key)
+                && self.original_of(session).is_none()
+        };
+        let removable = self.sessions.values().filter(is_removable);
+        for key in removable.map(|session| session.key.clone()).collect::<Vec<_>>() {
             self.remove_session(context, &key);
         }
         for key in self.index.expired_requests(now, REQUEST_RETENTION) {
@@ -406,5 +380,5 @@ impl Machine {
 }
 
 fn unknown_region(name: &str) -> Refusal {
-    Refusal::Invalid { what: format!("region {name}"), why: "is not configured".to_owned() }
+    invalid(format!("region {name}"), "is not configured")
 }

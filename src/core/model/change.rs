@@ -135,11 +135,8 @@ impl fmt::Display for Change {
             Self::PauseEnds { owner } => write!(f, "{owner} ending the pause"),
             Self::HigherIncarnation => f.write_str("a restore that raises the incarnation"),
             Self::RestoreAgreed { rule, missing } => {
-                write!(
-                    f,
-                    "{} agreeing: cryptorun replication approve {rule}",
-                    more_people(*missing)
-                )
+                let approvers = more_people(*missing);
+                write!(f, "{approvers} agreeing: cryptorun replication approve {rule}")
             }
         }
     }

@@ -551,11 +551,8 @@ impl TurnedAway {
 
     /// Creates the payload, truncating `subject` and `why` to their limits.
     pub fn new(who: Actor, subject: &str, why: &str) -> Self {
-        Self {
-            who,
-            subject: truncate_text(subject, Self::SUBJECT_MAX),
-            why: truncate_text(why, Self::WHY_MAX),
-        }
+        let subject = truncate_text(subject, Self::SUBJECT_MAX);
+        Self { who, subject, why: truncate_text(why, Self::WHY_MAX) }
     }
 }
 
@@ -575,12 +572,8 @@ pub struct NotificationResult {
 impl NotificationResult {
     /// Creates a result that is not a refusal, truncating `failed` to its limit.
     pub fn new(call: CallKey, tries: u32, failed: Option<&str>) -> Self {
-        Self {
-            call,
-            tries,
-            failed: failed.map(|why| truncate_text(why, Receipt::WHY_MAX)),
-            refused: false,
-        }
+        let failed = failed.map(|why| truncate_text(why, Receipt::WHY_MAX));
+        Self { call, tries, failed, refused: false }
     }
 }
 

@@ -14,9 +14,9 @@ use crate::model::application::ServiceGrants;
 use crate::model::notify::{Driver, Notify};
 use crate::model::scope::{ScopeId, ScopePolicy};
 use crate::model::users::{OperatorId, Person};
-use crate::types::feature::BACKUP_ROLE_SINCE;
-use crate::types::feature::{LIVENESS_SINCE, RETENTION_SINCE};
+use crate::types::feature::{BACKUP_ROLE_SINCE, LIVENESS_SINCE, MARKET_SINCE, RETENTION_SINCE};
 use crate::types::name::Name;
+use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, Timing};
 use serde::{Deserialize, Serialize};
@@ -35,11 +35,11 @@ impl fmt::Display for ClusterId {
 }
 
 impl FromStr for ClusterId {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         match u128::from_str_radix(text, 16) {
             Ok(id) if text.len() == 32 => Ok(Self(id)),
-            _ => Err(format!("'{text}' is not a cluster id of 32 hex digits")),
+            _ => Err(ParseError::malformed(text, "a cluster id of 32 hex digits")),
         }
     }
 }
@@ -162,7 +162,7 @@ impl ClusterConfig {
             _ if !self.retention.is_empty() => RETENTION_SINCE,
             _ if self.people.values().any(Person::has_backup_role) => BACKUP_ROLE_SINCE,
             true => CLUSTER_VERSION_MIN,
-            false => crate::types::feature::MARKET_SINCE,
+            false => MARKET_SINCE,
         };
         version.max(self.notify.min_cluster_version())
     }

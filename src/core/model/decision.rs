@@ -1,7 +1,6 @@
 //! The result of evaluating a promotion: each predicate, its verdict, and the choice that follows.
 
-use crate::model::change::Change;
-use crate::model::change::ChangeAlternatives;
+use crate::model::change::{Change, ChangeAlternatives};
 use crate::model::loss::Loss;
 use crate::model::plan::Plan;
 use crate::model::promotion::Kind;

@@ -46,9 +46,7 @@ impl Loss {
             (true, true) => self.records > ceiling.records || self.rows > ceiling.rows,
         }
     }
-}
 
-impl Loss {
     /// Describes the loss in the unit that a tier's users count in: trades or candles.
     pub fn describe(&self, tier: Tier) -> String {
         let known = match (self.known, self.records, tier) {

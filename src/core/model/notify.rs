@@ -15,8 +15,7 @@ use crate::model::scope::ScopeId;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
-use crate::types::time::{LogTime, WallTime};
-use crate::types::time::{Millis, Stamp};
+use crate::types::time::{LogTime, Millis, Stamp, WallTime};
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -244,6 +243,12 @@ pub struct NoticeKey {
     pub at: LogTime,
 }
 
+impl NoticeKey {
+    pub(crate) fn new(subject: impl ToString, event: Event, at: LogTime) -> Self {
+        Self { subject: Name::new(subject.to_string()), event, at }
+    }
+}
+
 impl fmt::Display for NoticeKey {
     /// Formats the id that receivers see, such as `P-3/asked/61200`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -333,7 +338,7 @@ pub struct Notice {
 impl Notice {
     /// Creates a notice for testing the drivers.
     pub fn test(at: Stamp, by: &str) -> Self {
-        let key = NoticeKey { subject: Name::new("notify"), event: Event::Test, at: at.log };
+        let key = NoticeKey::new("notify", Event::Test, at.log);
         let summary = format!("test notification from {by}; no action is needed");
         Self { alert: Name::new(key.to_string()), ..Self::new(key, at, summary) }
     }

@@ -10,6 +10,7 @@ use crate::model::plan::{Plan, Step};
 use crate::model::scope::ScopeId;
 use crate::model::session::SessionKey;
 use crate::model::users::{Actor, OperatorId};
+use crate::types::parse::ParseError;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Millis, Stamp, WallTime};
@@ -34,12 +35,12 @@ impl fmt::Display for PromotionId {
 }
 
 impl FromStr for PromotionId {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         text.strip_prefix(['P', 'p'])
             .and_then(|rest| rest.strip_prefix('-'))
             .and_then(|number| number.parse().ok().map(Self))
-            .ok_or_else(|| format!("'{text}' is not a promotion like P-7"))
+            .ok_or_else(|| ParseError::malformed(text, "a promotion like P-7"))
     }
 }
 
@@ -87,14 +88,12 @@ impl fmt::Display for Kind {
 }
 
 impl FromStr for Kind {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "switchover" => Ok(Self::Switchover),
-            "failover" => Ok(Self::Failover),
-            "emergency" => Ok(Self::Emergency),
-            _ => Err(format!("no kind '{text}'; known: switchover, failover, emergency")),
-        }
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let kind = Self::ALL.into_iter().find(|kind| kind.as_str() == text);
+        kind.ok_or_else(|| {
+            ParseError::unknown_name("kind", text, "switchover, failover, emergency")
+        })
     }
 }
 

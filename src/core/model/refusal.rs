@@ -398,12 +398,17 @@ pub const NOT_GRANTED: &str = "not_granted";
 /// The [`Refusal::kind`] that tells a worker to exit.
 pub const DUPLICATE_WORKER: &str = "duplicate_worker";
 
+/// Returns the refusal of an invalid value: `what` names the value, and `why` describes the problem.
+pub(crate) fn invalid(what: impl Into<String>, why: impl Into<String>) -> Refusal {
+    Refusal::Invalid { what: what.into(), why: why.into() }
+}
+
 fn describe_blocking(predicates: &[Predicate], text: fn(&Predicate) -> String) -> String {
     let failing: Vec<String> = predicates.iter().filter(|p| p.blocks()).take(3).map(text).collect();
     failing.join("; ")
 }
 
-fn describe_differences(differences: &[Difference]) -> String {
+pub(crate) fn describe_differences(differences: &[Difference]) -> String {
     let lines: Vec<String> =
         differences.iter().map(|d| format!("{} was {}, is {}", d.field, d.bound, d.now)).collect();
     lines.join("; ")

@@ -7,6 +7,7 @@ use crate::model::reconcile::ReconcileResult;
 use crate::model::scope::{Role, ScopeId};
 use crate::types::clock_offset::Offset;
 use crate::types::link_stats::Path;
+use crate::types::parse::ParseError;
 use crate::types::position::Position;
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{LogTime, Millis, WallTime};
@@ -272,15 +273,15 @@ impl fmt::Display for RegionFault {
 }
 
 impl FromStr for RegionFault {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         match (text, text.split_once(' ')) {
             ("disk", _) => Ok(Self::Disk),
             ("errors", _) => Ok(Self::Errors),
             ("clock", _) => Ok(Self::Clock),
             ("load", _) => Ok(Self::Load),
             (_, Some(("venue", venue))) => Ok(Self::Venue(venue.to_owned())),
-            _ => Err(format!("'{text}' is no trouble of a region")),
+            _ => Err(ParseError::UnknownFault(text.to_owned())),
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::model::config::edit::Edit;
 use crate::model::promotion::Approval;
 use crate::model::scope::ScopeId;
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::parse::ParseError;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Millis, Stamp, WallTime};
@@ -27,12 +28,12 @@ impl fmt::Display for RuleId {
 }
 
 impl FromStr for RuleId {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         text.strip_prefix(['R', 'r'])
             .and_then(|rest| rest.strip_prefix('-'))
             .and_then(|number| number.parse().ok().map(Self))
-            .ok_or_else(|| format!("'{text}' is not a rule change like R-7"))
+            .ok_or_else(|| ParseError::malformed(text, "a rule change like R-7"))
     }
 }
 
@@ -96,9 +97,7 @@ impl Change {
             | Self::Adopt => Role::Admin,
         }
     }
-}
 
-impl Change {
     /// Returns whether the last approval only schedules this change, so that it can still be cancelled afterwards.
     pub fn is_scheduled(&self) -> bool {
         matches!(self, Self::Switchover { .. })

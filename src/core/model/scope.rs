@@ -4,8 +4,10 @@ use crate::model::notify::OnSilence;
 use crate::model::promotion::PromotionId;
 use crate::model::session::SessionKey;
 use crate::types::name::Name;
+use crate::types::parse::ParseError;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::{LogTime, Millis, Stamp, WallTime};
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
@@ -47,12 +49,12 @@ impl fmt::Display for Tier {
 }
 
 impl FromStr for Tier {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut tiers = [Self::Hot, Self::Warm, Self::Cold, Self::App].into_iter();
         tiers
             .find(|tier| tier.as_str().eq_ignore_ascii_case(text))
-            .ok_or_else(|| format!("no tier '{text}'; known: hot, warm, cold, app"))
+            .ok_or_else(|| ParseError::unknown_name("tier", text, "hot, warm, cold, app"))
     }
 }
 
@@ -82,12 +84,11 @@ impl ScopeId {
         &self,
         known: impl Iterator<Item = &'a Self> + Clone,
     ) -> Result<Self, String> {
-        let means = |id: &&Self| id.tier == self.tier && id.group.eq_ignore_ascii_case(&self.group);
+        let matches_ignoring_case =
+            |id: &&Self| id.tier == self.tier && id.group.eq_ignore_ascii_case(&self.group);
         let exact = known.clone().find(|id| *id == self);
-        exact.or_else(|| known.clone().find(means)).cloned().ok_or_else(|| {
-            let known: Vec<String> = known.map(ToString::to_string).collect();
-            format!("no scope {self}; known: {}", known.join(", "))
-        })
+        let found = exact.or_else(|| known.clone().find(matches_ignoring_case));
+        found.cloned().ok_or_else(|| format!("no scope {self}; known: {}", comma_list(known)))
     }
 }
 

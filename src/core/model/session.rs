@@ -4,6 +4,7 @@ use crate::model::command::OpenSession;
 use crate::model::report::WorkerReport;
 use crate::model::scope::ScopeId;
 use crate::types::name::Name;
+use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
 use crate::types::time::LogTime;
 use serde::{Deserialize, Serialize};
@@ -61,15 +62,15 @@ impl fmt::Display for SessionKey {
 }
 
 impl FromStr for SessionKey {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         text.rsplit_once('.')
             .filter(|(worker, boot)| !worker.is_empty() && boot.len() == 16)
             .and_then(|(worker, boot)| {
                 let boot = u64::from_str_radix(boot, 16).ok()?;
                 Some(Self { worker: worker.into(), boot })
             })
-            .ok_or_else(|| format!("'{text}' is not a session id"))
+            .ok_or_else(|| ParseError::malformed(text, "a session id"))
     }
 }
 

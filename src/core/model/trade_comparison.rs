@@ -2,6 +2,7 @@
 
 use crate::model::command::truncate_text;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -50,11 +51,10 @@ impl ComparedTrades {
 impl fmt::Display for ComparedTrades {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { with, compared, received, sent, bytes, conflicts, named } = self;
-        let with: Vec<&str> = with.iter().map(RegionName::as_str).collect();
         write!(
             f,
             "{compared} trades compared with {}: {received} were missing here, {sent} there; {bytes} bytes",
-            with.join(", ")
+            comma_list(with)
         )?;
         match conflicts {
             0 => Ok(()),

@@ -1,6 +1,7 @@
 //! Users, their roles, and the actors that submit commands.
 
 use crate::model::scope::{ScopeId, Tier};
+use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -167,16 +168,13 @@ pub enum Actor {
 }
 
 impl FromStr for Actor {
-    type Err = String;
+    type Err = ParseError;
 
     /// Parses an actor as the audit log writes it. Also accepts `controller` for `the controller`.
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || {
-            format!(
-                "'{text}' is not an identity like ana, 'service NAME', 'worker NAME', 'node 1', \
-                 controller or time"
-            )
-        };
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let expected =
+            "an identity like ana, 'service NAME', 'worker NAME', 'node 1', controller or time";
+        let wrong = || ParseError::malformed(text, expected);
         match (text, text.split_once(' ')) {
             ("", _) => Err(wrong()),
             ("the controller" | "controller", _) => Ok(Self::Controller),
@@ -228,19 +226,19 @@ mod tests {
         }
         assert_eq!("controller".parse(), Ok(Actor::Controller));
         for text in ["", "node two", "ana and ben"] {
-            assert!(text.parse::<Actor>().unwrap_err().contains("is not an identity like ana"));
+            let message = text.parse::<Actor>().unwrap_err().to_string();
+            assert!(message.contains("is not an identity like ana"));
         }
     }
 
     #[test]
     fn role_applies_only_to_its_granted_tier_and_region() {
-        let warm_west = Person {
-            grants: vec![Grant {
-                role: Role::Approver,
-                tier: Some(Tier::Warm),
-                region: Some("us-west-2".into()),
-            }],
+        let grant = Grant {
+            role: Role::Approver,
+            tier: Some(Tier::Warm),
+            region: Some("us-west-2".into()),
         };
+        let warm_west = Person { grants: vec![grant] };
         let warm = ScopeId::new(Tier::Warm, "global");
         let cold = ScopeId::new(Tier::Cold, "global");
         let (west, east) = ("us-west-2".into(), "us-east-1".into());

@@ -1,5 +1,6 @@
 //! Log positions: a gapless sequence number and the chain hash up to that record.
 
+use crate::types::parse::ParseError;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
@@ -29,9 +30,9 @@ impl fmt::Display for Hash {
 }
 
 impl FromStr for Hash {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is not a hash of 64 hex digits");
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let wrong = || ParseError::malformed(text, "a hash of 64 hex digits");
         if text.len() != 64 || !text.is_ascii() {
             return Err(wrong());
         }

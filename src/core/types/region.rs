@@ -1,6 +1,7 @@
 //! Region names, their aliases, and a region's connectivity state.
 
 use crate::types::name::Name;
+use crate::types::parse::ParseError;
 use serde::{Deserialize, Serialize};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -56,7 +57,7 @@ pub const SHIPPED_ALIASES: [(&str, &[&str]); 3] = [
 pub fn resolve(
     typed: &str,
     known: &BTreeMap<RegionName, Vec<String>>,
-) -> Result<RegionName, String> {
+) -> Result<RegionName, ParseError> {
     if known.contains_key(typed) {
         return Ok(RegionName::from(typed));
     }
@@ -81,7 +82,7 @@ pub fn resolve(
         .min()
         .filter(|(distance, _)| *distance <= 3);
     let hint = near.map(|(_, name)| format!(". Did you mean {name}?")).unwrap_or_default();
-    Err(format!("no region '{typed}'; known: {}{hint}", list.join(", ")))
+    Err(ParseError::unknown_name("region", typed, &(list.join(", ") + &hint)))
 }
 
 /// Returns the Levenshtein distance, for "did you mean" suggestions.
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(resolve("US-East", &default_regions()).unwrap().as_str(), "us-east-1");
         assert_eq!(resolve("US-WEST-2", &default_regions()).unwrap().as_str(), "us-west-2");
         assert_eq!(
-            resolve("us-est", &default_regions()).unwrap_err(),
+            resolve("us-est", &default_regions()).unwrap_err().to_string(),
             "no region 'us-est'; known: eu-west-1 (eu-west, eu-central), us-east-1 (us-east), \
              us-west-2 (us-west). Did you mean us-east?"
         );

@@ -1,4 +1,9 @@
-//! Serialization of ids and names as text.
+//! Formatting and serialization of ids and names as text.
+
+/// Formats items as `a, b, c`.
+pub(crate) fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
 
 /// Implements `Serialize` and `Deserialize` for a type through its `Display` and `FromStr`.
 macro_rules! text_serde {

@@ -7,6 +7,7 @@
 //! and the cluster lengthens its wait by ρ ([`Timing::expiry`]), so a successor starts at least the guard interval
 //! after the holder stopped. `docs/safety.md` has the proof.
 
+use crate::types::parse::ParseError;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -106,35 +107,30 @@ impl WallTime {
     ///
     /// # Errors
     /// Returns a message that describes the expected format.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is not a time like 2025-01-01T00:00:00Z");
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
+        let wrong = || ParseError::malformed(text, "a time like 2025-01-01T00:00:00Z");
         let (date, rest) = text.trim().split_at_checked(10).ok_or_else(wrong)?;
         let clock = rest.strip_prefix(['T', 't', ' ']).ok_or_else(wrong)?;
         let Some(zone) = clock.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.') else {
-            return Err(format!(
-                "'{text}' has no time zone: add Z for UTC, or an offset like +01:00"
-            ));
+            return Err(ParseError::MissingTimeZone(text.to_owned()));
         };
         let (clock, zone) = clock.split_at(zone);
         let ahead_ms = offset_ms(zone).ok_or_else(wrong)?;
-        let number = |part: &str| -> Result<u64, String> {
+        let number = |part: &str| -> Result<u64, ParseError> {
             if part.is_empty() || !part.bytes().all(|b| b.is_ascii_digit()) {
                 return Err(wrong());
             }
             part.parse().map_err(|_| wrong())
         };
-        let mut days = date.splitn(3, '-');
-        let mut next = |len: usize| -> Result<u64, String> {
-            let part = days.next().ok_or_else(wrong)?;
-            if part.len() != len { Err(wrong()) } else { number(part) }
+        let field = |part: Option<&str>, len: usize| {
+            number(part.filter(|it| it.len() == len).ok_or_else(wrong)?)
         };
+        let mut parts = date.splitn(3, '-');
+        let mut next = |len| field(parts.next(), len);
         let (year, month, day) = (next(4)?, next(2)?, next(2)?);
         let (whole, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
         let mut parts = whole.splitn(3, ':');
-        let mut next = || -> Result<u64, String> {
-            let part = parts.next().ok_or_else(wrong)?;
-            if part.len() != 2 { Err(wrong()) } else { number(part) }
-        };
+        let mut next = || field(parts.next(), 2);
         let (hour, minute, second) = (next()?, next()?, next()?);
         number(fraction)?;
         let millis = number(&format!("{fraction:0<3}")[..3])?;
@@ -238,13 +234,13 @@ impl fmt::Display for Profile {
 }
 
 impl std::str::FromStr for Profile {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         match text.to_ascii_lowercase().as_str() {
             "wan" => Ok(Self::Wan),
             "near" => Ok(Self::Near),
             "local" => Ok(Self::Local),
-            _ => Err(format!("no profile '{text}'; known: wan, near, local")),
+            _ => Err(ParseError::unknown_name("profile", text, "wan, near, local")),
         }
     }
 }
@@ -356,10 +352,8 @@ impl Timing {
         let need = (rtt.0 + fsync.0) * 4;
         if self.heartbeat.0 * 3 < need {
             wrong.push(format!(
-                "heartbeat {} < (rtt {} + fsync {}) / 0.75 = {}: replication would time out",
-                self.heartbeat,
-                rtt,
-                fsync,
+                "heartbeat {} < (rtt {rtt} + fsync {fsync}) / 0.75 = {}: replication would time out",
+ self.heartbeat,
                 Millis(need.div_ceil(3))
             ));
         }
@@ -473,7 +467,7 @@ mod tests {
         {
             assert!(WallTime::parse(text).is_err(), "{text}");
         }
-        let without = WallTime::parse("2026-01-10T03:00:00").unwrap_err();
+        let without = WallTime::parse("2026-01-10T03:00:00").unwrap_err().to_string();
         assert!(without.contains("add Z for UTC"), "{without}");
     }
 

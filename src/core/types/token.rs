@@ -1,5 +1,6 @@
 //! The fencing token, which writers present and sinks compare.
 
+use crate::types::parse::ParseError;
 use std::fmt;
 use std::str::FromStr;
 
@@ -38,11 +39,11 @@ impl fmt::Display for Token {
 }
 
 impl FromStr for Token {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         text.split_once('.')
             .and_then(|(i, e)| Some(Self { incarnation: i.parse().ok()?, epoch: e.parse().ok()? }))
-            .ok_or_else(|| format!("'{text}' is not a token like 0.3"))
+            .ok_or_else(|| ParseError::malformed(text, "a token like 0.3"))
     }
 }
 

@@ -3,8 +3,7 @@
 use super::ReadAt;
 use crate::model::audit::Signed;
 use crate::model::config::{Cluster, ClusterId};
-use crate::model::notify::Lead;
-use crate::model::notify::{EscalationLevel, Event, Notice, NoticeKey, Receipt};
+use crate::model::notify::{EscalationLevel, Event, Lead, Notice, NoticeKey, Receipt};
 use crate::model::severity::Severity;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::time::{Millis, WallTime};

@@ -71,11 +71,7 @@ pub(super) fn next_action(
     local: &LocalView,
 ) -> Action {
     let with = |text: &str, command: &str| (text.to_owned(), Some(format!("cryptorun {command}")));
-    let root = match group.cause {
-        Cause::Diagnosed(found) => Some(found),
-        _ => None,
-    };
-    if root.is_some_and(|it| it.class == Class::IsolatedSelf) {
+    if group.root_class() == Some(&Class::IsolatedSelf) {
         let restored = local.conditions.values().filter(|it| **it == NodeCondition::Restored);
         return match restored.count() {
             0 if group.is_election() => with("wait a few seconds, then check", "status"),

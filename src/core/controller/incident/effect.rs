@@ -67,10 +67,7 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
 }
 
 pub(super) fn scopes<'m>(machine: &'m Machine, group: &Group<'_>) -> Vec<&'m Scope> {
-    let root = match group.cause {
-        Cause::Diagnosed(found) => Some(&found.class),
-        _ => None,
-    };
+    let root = group.root_class();
     let is_affected = |scope: &&Scope| {
         let is_here = group.region.as_ref() == Some(&scope.assigned);
         let is_data = !scope.id.is_application();
@@ -100,10 +97,7 @@ pub(super) fn effect(
     scopes: &[&Scope],
     now: WallTime,
 ) -> String {
-    let root = match group.cause {
-        Cause::Diagnosed(found) => Some(&found.class),
-        _ => None,
-    };
+    let root = group.root_class();
     let stopped: Vec<&Scope> =
         scopes.iter().copied().filter(|it| has_stopped(machine, it)).collect();
     let is_region_down = matches!(root, Some(Class::RegionLost { .. }))

@@ -1,26 +1,20 @@
-use super::open_incident_commands;
-use super::*;
 use crate::machine::diagnose::diagnose;
 use crate::machine::notify::due::calls;
-use crate::machine::tests::world::World;
+use crate::machine::tests::world::{EAST, World, webhook_driver};
 use crate::model::checks::{Check, CheckResult};
-use crate::model::command::{Command, NotificationResult, SetLink};
+use crate::model::command::{Command, SetLink};
 use crate::model::incident::CloseIncident;
-use crate::model::notify::{Driver, EscalationLevel, Notice, Notify, Way};
+use crate::model::notify::{EscalationLevel, Notice, Notify};
 use crate::model::report::DiskState;
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
 use crate::types::region::Link;
 
-const EAST: &str = "us-east-1";
+use super::*;
 
 fn world() -> World {
     let mut world = World::current(Mode::Approve);
-    let driver = Driver {
-        way: Way::Webhook { url: "http://p".into() },
-        bearer_file: None,
-        may_refuse: false,
-    };
+    let driver = webhook_driver("http://p");
     let ladder = vec![EscalationLevel { after: Millis::ZERO, ring: vec!["pager".into()] }];
     let notify = Notify { drivers: [("pager".into(), driver)].into(), ladder };
     world.machine.cluster.as_mut().unwrap().config.notify = notify;
@@ -48,23 +42,18 @@ fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, 
         let mut commands = open_incident_commands(&world.machine, &found);
         let is_connected = world.machine.regions()[EAST].link == Link::Connected;
         if is_connected && found.iter().any(|it| it.cause == "region_lost" && it.confirmed) {
-            commands.push(Command::SetLink(SetLink {
-                region: EAST.into(),
-                link: Link::Isolated { since: world.now },
-            }));
+            let link = Link::Isolated { since: world.now };
+            commands.push(Command::SetLink(SetLink { region: EAST.into(), link }));
         }
         if found.is_empty() && world.machine.open_incident(EAST).is_some() {
-            commands.push(Command::CloseIncident(CloseIncident {
-                subject: EAST.into(),
-                ago: Millis::ZERO,
-            }));
+            let close = CloseIncident { subject: EAST.into(), ago: Millis::ZERO };
+            commands.push(Command::CloseIncident(close));
         }
         for command in commands {
             world.propose(Actor::Controller, command).answer.unwrap();
         }
         for call in calls(&world.machine) {
-            let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, None));
-            world.propose(Actor::Controller, result).answer.unwrap();
+            world.record_delivery(call.key(), None);
             sent.push(call.notice);
         }
         all.push(found);

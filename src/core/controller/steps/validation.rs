@@ -6,8 +6,7 @@ use crate::model::command::Command;
 use crate::model::promotion::Kind;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Role, Tier};
-use crate::types::feature::CACHE_INVALIDATION_SINCE;
-use crate::types::feature::CHECKS_SINCE;
+use crate::types::feature::{CACHE_INVALIDATION_SINCE, CHECKS_SINCE};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 

@@ -22,13 +22,8 @@ pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
     let Some((_, copy)) = machine.sink_of(region, &scope.id) else { return Loss::unknown() };
     // Compare with the holder's last committed report, or with any sink's copy that is longer.
     let known = scope.last_known.as_ref().map(|k| (k.end.seq, k.rows, k.sealed_at));
-    let copies = scope
-        .policy
-        .members
-        .iter()
-        .filter(|member| *member != region)
-        .filter_map(|member| machine.sink_of(member, &scope.id))
-        .map(|(_, report)| (report.end.seq, report.rows, report.sealed_at));
+    let others = machine.reporting_sinks(scope).filter(|(member, _)| *member != region);
+    let copies = others.map(|(_, report)| (report.end.seq, report.rows, report.sealed_at));
     let Some((end, rows, sealed_at)) = known.into_iter().chain(copies).max() else {
         return Loss::unknown();
     };

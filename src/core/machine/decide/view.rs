@@ -14,10 +14,11 @@ use crate::model::refusal::Refusal;
 use crate::model::report::{COVERS_PREFIX, ScopeReport};
 use crate::model::scope::{Mode, Scope, Tier};
 use crate::model::users::Actor;
-use crate::types::feature::CHECKS_SINCE;
-use crate::types::feature::LIVENESS_SINCE;
-use crate::types::feature::{LOSS_UNITS_SINCE, SYMBOL_CHECKS_SINCE, UNLIMITED_HOT_MOVES_SINCE};
+use crate::types::feature::{
+    CHECKS_SINCE, LIVENESS_SINCE, LOSS_UNITS_SINCE, SYMBOL_CHECKS_SINCE, UNLIMITED_HOT_MOVES_SINCE,
+};
 use crate::types::region::{Link, RegionName};
+use crate::types::text::comma_list;
 use crate::types::time::Millis;
 
 /// The leader proposes a tick at least this often, so elapsed time is noticed within this interval.
@@ -214,15 +215,8 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn token(&self) -> Predicate {
-        let seen = self
-            .scope
-            .policy
-            .members
-            .iter()
-            .filter_map(|region| self.machine.sink_of(region, &self.scope.id))
-            .map(|(_, report)| report.highest)
-            .max()
-            .unwrap_or_default();
+        let tokens = self.machine.reporting_sinks(self.scope).map(|(_, report)| report.highest);
+        let seen = tokens.max().unwrap_or_default();
         let ok = seen <= self.scope.highest;
         Predicate {
             value: seen.to_string(),
@@ -321,9 +315,8 @@ impl<'a> View<'a> {
             members().partition(|region| self.machine.sink_of(region, &self.scope.id).is_some());
         let needed = self.scope.sinks_needed();
         let ok = reachable.len() >= needed;
-        let names: Vec<String> = reachable.iter().map(ToString::to_string).collect();
         Predicate {
-            value: format!("{} ({})", reachable.len(), names.join(", ")),
+            value: format!("{} ({})", reachable.len(), comma_list(&reachable)),
             threshold: format!("at least {needed}"),
             source: "renewals".to_owned(),
             turned_by: combinations(&lacking, needed.saturating_sub(reachable.len()))
@@ -401,8 +394,8 @@ impl<'a> View<'a> {
             return self.untracked(PredicateName::Age);
         }
         let limits = self.machine.limits();
-        let sink = self.machine.sink_of(&self.request.to, &self.scope.id);
-        let age = sink
+        let age = self
+            .target
             .and_then(|(_, report)| age(self.machine, self.scope, report, self.machine.now().wall));
         let emergency = self.request.kind == Kind::Emergency;
         let opened = age.is_none_or(|age| age > limits.emergency_age)

@@ -3,8 +3,10 @@
 //! [`current_faults`] derives the faults from the latest reports. The state machine records since when each fault has
 //! appeared in every report, and a diagnosis is confirmed once the fault has lasted too long to be transient.
 
-use super::{CLOCK_CRITICAL_MS, CLOCK_RECOVERY_PERIOD, CLOCK_TARGET_MS, CLOCK_WARN_MS};
-use super::{Class, Diagnosis, clocks, fresh_regions, other_regions};
+use super::{
+    CLOCK_CRITICAL_MS, CLOCK_RECOVERY_PERIOD, CLOCK_TARGET_MS, CLOCK_WARN_MS, Class, Diagnosis,
+    clocks, fresh_regions, other_regions,
+};
 use crate::machine::{MAX_STALLED_RENEWALS, Machine};
 use crate::model::report::{DiskState, RegionFault, RegionRecord, RegionReport};
 use crate::model::scope::{Scope, ScopeId};
@@ -82,12 +84,8 @@ fn slow_response_evidence(machine: &Machine, region: &RegionName) -> Option<Vec<
     }
     let sees = |witness: &&RegionRecord| {
         let (now, usual) = rtt_outlier(witness, region)?;
-        Some(format!(
-            "{} waits {} ms for it, usually {} ms",
-            witness.name,
-            now / 1000,
-            usual / 1000
-        ))
+        let (name, now, usual) = (&witness.name, now / 1000, usual / 1000);
+        Some(format!("{name} waits {now} ms for it, usually {usual} ms"))
     };
     witnesses.iter().map(sees).collect()
 }

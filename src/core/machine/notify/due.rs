@@ -1,9 +1,7 @@
 //! Derives the current notices, the drivers that each one goes to, and the calls that are not delivered yet.
 
 use super::incidents::{as_follow_up, current_page, incident_notice};
-use crate::machine::Machine;
-use crate::machine::shares_page;
-use crate::machine::traffic;
+use crate::machine::{Machine, shares_page, traffic};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::notify::{
     Audience, CallKey, Event, ISOLATION_CRITICAL_AFTER, NOTICE_AGE_MAX, Notice, NoticeKey, Notify,
@@ -86,11 +84,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
         let Some(pause) = &scope.pause else { continue };
         let lasting = now.log.since(pause.at.log);
         if lasting >= LONG_PAUSE {
-            let key = NoticeKey {
-                subject: Name::new(id.to_string()),
-                event: Event::LongPause,
-                at: pause.at.log,
-            };
+            let key = NoticeKey::new(id, Event::LongPause, pause.at.log);
             let text = format!(
                 "{id} has been paused for {lasting} by {}, until {}: {}",
                 pause.owner, pause.until_wall, pause.reason
@@ -127,7 +121,7 @@ fn with_requests(machine: &Machine, region: &RegionName, notice: Notice) -> Noti
 fn overdue_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     let (now, Promotion { id, scope, to, .. }) = (machine.now(), promotion);
     let (step, due) = promotion.overdue(now.log, machine.session_expiry())?;
-    let key = NoticeKey { subject: Name::new(id.to_string()), event: Event::Overdue, at: due };
+    let key = NoticeKey::new(id, Event::Overdue, due);
     let text = format!("{id} of {scope} to {to}: step {step} has missed its deadline");
     let message =
         Notice::new(key, now.earlier(now.log.since(due)), text).urgent(Audience::Escalating);
@@ -138,8 +132,7 @@ fn overdue_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
 /// Returns the notice about a scheduled switchover that was missed.
 fn missed_switchover_notice(it: &Scheduled) -> Option<Notice> {
     let missed = it.missed?;
-    let subject = Name::new(it.rule.to_string());
-    let key = NoticeKey { subject, event: Event::Ended, at: missed.log };
+    let key = NoticeKey::new(it.rule, Event::Ended, missed.log);
     let text = format!("{}: {} did not go to {} at {}", it.rule, it.scope, it.to, it.at);
     let command =
         format!("cryptorun replication switchover --tier {} --to {}", it.scope.tier, it.to);
@@ -150,8 +143,7 @@ fn missed_switchover_notice(it: &Scheduled) -> Option<Notice> {
 /// Returns the notice about a break-glass promotion, which goes to all escalation levels at once.
 fn break_glass_notice(glass: &BrokenGlass) -> Notice {
     let id = glass.promotion;
-    let key =
-        NoticeKey { subject: Name::new(id.to_string()), event: Event::Alone, at: glass.at.log };
+    let key = NoticeKey::new(id, Event::Alone, glass.at.log);
     let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
     let command = Some(format!("cryptorun replication review {id}"));
     // A separate alert, so that the end of the promotion does not resolve it.
@@ -163,18 +155,13 @@ fn break_glass_notice(glass: &BrokenGlass) -> Notice {
 fn rule_change_notice(now: Stamp, rule: &RuleChange) -> Option<Notice> {
     if !rule.is_open() {
         let ended = rule.ended.filter(|at| now.log.since(at.log) < NOTICE_AGE_MAX)?;
-        let key = NoticeKey {
-            subject: Name::new(rule.id.to_string()),
-            event: Event::Resolved,
-            at: ended.log,
-        };
+        let key = NoticeKey::new(rule.id, Event::Resolved, ended.log);
         let notice = Notice::new(key, ended, format!("{} no longer waits for approval", rule.id));
         return Some(Notice { resolves: true, audience: Audience::NoLevel, ..notice });
     }
     let (id, people) = (rule.id, more_people(rule.approvals_missing()));
     let reason = rule.reason.as_deref().unwrap_or("no reason given");
-    let key =
-        NoticeKey { subject: Name::new(id.to_string()), event: Event::Asked, at: rule.opened.log };
+    let key = NoticeKey::new(id, Event::Asked, rule.opened.log);
     let text = format!("{id} waits for {people}: {}: {reason}", rule.change);
     Some(Notice {
         command: Some(format!("cryptorun replication approve {id}")),
@@ -191,11 +178,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     let what = format!("{} {} {} {} → {}", p.id, p.kind, p.scope, p.from, p.to);
     let make = |event, at: Stamp, text: String| Notice {
         scope: Some(p.scope.clone()),
-        ..Notice::new(
-            NoticeKey { subject: Name::new(p.id.to_string()), event, at: at.log },
-            at,
-            text,
-        )
+        ..Notice::new(NoticeKey::new(p.id, event, at.log), at, text)
     };
     let mut found = Vec::new();
     // Skip the approvals that were given with the request.

@@ -1,11 +1,9 @@
 //! The notices of incidents: one page when an incident is confirmed, and one resolve when it has ended.
 
-use crate::machine::Machine;
-use crate::machine::SHARED_PAGE_WITHIN;
+use crate::machine::{Machine, SHARED_PAGE_WITHIN};
 use crate::model::incident::{IncidentRecord, OpenIncident, is_automatic_failover};
 use crate::model::notify::{Audience, Event, Notice, NoticeKey};
-use crate::model::promotion::Outcome;
-use crate::model::promotion::{Kind, Promotion, State};
+use crate::model::promotion::{Kind, Outcome, Promotion, State};
 use crate::model::scope::ScopeId;
 use crate::model::users::more_people;
 use crate::types::feature::INCIDENTS_SINCE;

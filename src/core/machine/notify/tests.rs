@@ -2,33 +2,30 @@
 
 use super::due::calls;
 use super::firing::firing;
-use crate::machine::tests::world::{World, warm};
-use crate::model::command::{Approve, Command, NotificationResult, PauseScope, SetLink};
+use crate::machine::tests::world::{EAST, EU, World, approve_command, command_driver, warm};
+use crate::model::command::{Command, CommandResult, NotificationResult, PauseScope};
 use crate::model::config::CLUSTER_VERSION;
-use crate::model::notify::OnSilence;
-use crate::model::notify::{Driver, EscalationLevel, Event, Notify, PendingDelivery, Way};
+use crate::model::notify::{
+    CallKey, EscalationLevel, Event, NoticeKey, Notify, OnSilence, PendingDelivery,
+};
 use crate::model::promotion::{Kind, Outcome, PromotionId, State};
 use crate::model::refusal::Refusal;
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
 use crate::types::name::Name;
-use crate::types::region::{Link, RegionName};
-use crate::types::time::Millis;
+use crate::types::region::Link;
+use crate::types::time::{LogTime, Millis};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 const P1: PromotionId = PromotionId(1);
-const EAST: &str = "us-east-1";
 
 fn notify() -> Notify {
-    let command = || Driver {
-        way: Way::Command { argv: vec!["/bin/page".to_owned()] },
-        bearer_file: None,
-        may_refuse: false,
-    };
     let level = |after, driver: &str| EscalationLevel { after, ring: vec![Name::new(driver)] };
     Notify {
-        drivers: ["pager", "phone"].map(|name| (Name::new(name), command())).into(),
+        drivers: ["pager", "phone"]
+            .map(|name| (Name::new(name), command_driver("/bin/page")))
+            .into(),
         ladder: vec![level(Millis::ZERO, "pager"), level(Millis::mins(5), "phone")],
     }
 }
@@ -46,15 +43,8 @@ fn world(on_silence: Option<OnSilence>) -> World {
 /// Returns a world in which the holder's region is lost and the controller has just requested a failover.
 fn world_with_failover_request(on_silence: Option<OnSilence>) -> World {
     let mut world = world(on_silence);
-    let now = world.now;
-    world.lost.insert(EAST.into(), now);
-    for _ in 0..400 {
-        world.advance(Millis::secs(1));
-        if !world.machine.promotions().is_empty() {
-            return world;
-        }
-    }
-    panic!("the controller requested no failover");
+    world.lose_holder_region();
+    world
 }
 
 fn due(world: &World) -> Vec<(Event, String)> {
@@ -66,18 +56,12 @@ fn due(world: &World) -> Vec<(Event, String)> {
 /// Records a result for every call that is due.
 fn respond_to_calls(world: &mut World, failed: Option<&str>) {
     for call in calls(&world.machine) {
-        let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
-        world.propose(Actor::Controller, result).answer.unwrap();
+        world.record_delivery(call.key(), failed);
     }
 }
 
-fn approve(
-    world: &mut World,
-    who: &str,
-    promotion: PromotionId,
-) -> crate::model::command::CommandResult {
-    let reason = Some("seen".to_owned());
-    world.run_as_user(who, Command::Approve(Approve { promotion, reason, certificate: None }))
+fn approve(world: &mut World, who: &str, promotion: PromotionId) -> CommandResult {
+    world.run_as_user(who, approve_command(promotion, Some("seen")))
 }
 
 fn notifications(world: &World) -> Vec<String> {
@@ -127,12 +111,7 @@ fn failed_call_escalates_at_once_and_is_retried() {
     let mut world = world_with_failover_request(None);
     for _ in 0..3 {
         let call = calls(&world.machine).remove(0);
-        let result = Command::NotificationResult(NotificationResult::new(
-            call.key(),
-            1,
-            Some("connection refused"),
-        ));
-        world.propose(Actor::Controller, result).answer.unwrap();
+        world.record_delivery(call.key(), Some("connection refused"));
     }
     let both = [(Event::Asked, "pager".to_owned()), (Event::Asked, "phone".to_owned())];
     assert_eq!(due(&world), both);
@@ -148,9 +127,7 @@ fn failed_call_escalates_at_once_and_is_retried() {
 #[test]
 fn isolation_notifies_at_once_and_all_levels_after_30_minutes() {
     let mut world = world(None);
-    let link = Link::Isolated { since: world.now };
-    let set = SetLink { region: "eu-west-1".into(), link };
-    world.propose(Actor::Controller, Command::SetLink(set)).answer.unwrap();
+    world.set_link(EU, Link::Isolated { since: world.now });
     let due = |world: &World| {
         let calls = calls(&world.machine).into_iter();
         calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<Vec<_>>()
@@ -176,12 +153,7 @@ fn alert_keeps_firing_until_its_condition_ends() {
         let calls = firing(&world.machine).into_iter();
         calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<BTreeSet<_>>()
     };
-    let cut = |world: &mut World, link| {
-        let set = SetLink { region: "eu-west-1".into(), link };
-        world.propose(Actor::Controller, Command::SetLink(set)).answer.unwrap();
-    };
-    let since = world.now;
-    cut(&mut world, Link::Isolated { since });
+    world.set_link(EU, Link::Isolated { since: world.now });
     assert_eq!(firing_alerts(&world), [(Event::Isolated, "pager".to_owned())].into());
     respond_to_calls(&mut world, None);
     world.now = world.now + Millis::mins(300);
@@ -191,7 +163,7 @@ fn alert_keeps_firing_until_its_condition_ends() {
     let all_levels =
         both.iter().flat_map(|event| ["pager", "phone"].map(|driver| (*event, driver.to_owned())));
     assert_eq!(firing_alerts(&world), all_levels.collect());
-    cut(&mut world, Link::Connected);
+    world.set_link(EU, Link::Connected);
     assert_eq!(firing_alerts(&world), BTreeSet::new());
 }
 
@@ -261,7 +233,7 @@ fn on_silence_needs_an_approval_small_loss_and_matching_kind() {
 fn controller_records_receipts_and_users_record_test_calls() {
     let mut world = world_with_failover_request(None);
     let call = calls(&world.machine).remove(0).key();
-    let result = |call: &crate::model::notify::CallKey| {
+    let result = |call: &CallKey| {
         Command::NotificationResult(NotificationResult::new(call.clone(), 1, None))
     };
     for other in [Actor::Person("root".into()), Actor::Node(1), Actor::Worker("w".into())] {
@@ -295,7 +267,7 @@ proptest! {
     fn every_escalation_level_is_notified_once(taken in prop::collection::vec(any::<bool>(), 60)) {
         let mut world = world_with_failover_request(None);
         world.is_random = true;
-        let mut done: BTreeSet<crate::model::notify::CallKey> = BTreeSet::new();
+        let mut done: BTreeSet<CallKey> = BTreeSet::new();
         let mut tries = taken.iter().cycle();
         for _ in 0..30 {
             for call in calls(&world.machine) {
@@ -304,13 +276,12 @@ proptest! {
                 if failed.is_none() {
                     done.insert(call.key());
                 }
-                let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
-                world.propose(Actor::Controller, result).answer.unwrap();
+                world.record_delivery(call.key(), failed);
             }
             world.advance(Millis::secs(20));
         }
         let open: Vec<_> = calls(&world.machine).iter().map(PendingDelivery::key).collect();
-        let asked = |key: &&crate::model::notify::CallKey| key.notice.event == Event::Asked;
+        let asked = |key: &&CallKey| key.notice.event == Event::Asked;
         let rung: BTreeSet<_> = done.iter().chain(&open).filter(asked).map(|key| &key.driver).collect();
         prop_assert_eq!(rung.len(), 2);
     }
@@ -318,11 +289,6 @@ proptest! {
 
 #[test]
 fn notice_key_uses_the_region_name_as_subject() {
-    let region = RegionName::from(EAST);
-    let key = crate::model::notify::NoticeKey {
-        subject: region.0,
-        event: Event::Isolated,
-        at: crate::types::time::LogTime(7),
-    };
+    let key = NoticeKey::new(EAST, Event::Isolated, LogTime(7));
     assert_eq!(key.to_string(), "us-east-1/isolated/7");
 }

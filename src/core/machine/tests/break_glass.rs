@@ -1,28 +1,12 @@
 //! Tests of break-glass: one approver moves a scope alone, all drivers are notified, and another approver reviews it.
 
-use super::world::World;
+use super::world::{EAST, World, assert_refused};
 use crate::machine::notify::due::notices;
 use crate::model::command::{BreakGlass, Command, CommandResult, Outcome, ReviewGlass};
 use crate::model::notify::Event;
 use crate::model::promotion::PromotionId;
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
-
-const EAST: &str = "us-east-1";
-
-/// Loses the holder's region, and waits until the controller requests a failover.
-fn lose_holder_region(world: &mut World) -> PromotionId {
-    let (now, before) = (world.now, world.machine.promotions().len());
-    let holder = world.holder().unwrap();
-    world.lost.insert(holder, now);
-    for _ in 0..400 {
-        world.advance(Millis::secs(1));
-        if world.machine.promotions().len() > before {
-            return *world.machine.promotions().last_key_value().unwrap().0;
-        }
-    }
-    panic!("the controller requested no failover");
-}
 
 fn break_glass(
     world: &mut World,
@@ -42,7 +26,7 @@ fn review(world: &mut World, who: &str, promotion: PromotionId) -> CommandResult
 #[test]
 fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     let mut world = World::current(Mode::Approve);
-    let id = lose_holder_region(&mut world);
+    let id = world.lose_holder_region();
     assert!(break_glass(&mut world, "guest", id, "me").is_err());
     assert!(break_glass(&mut world, "ana", id, " ").unwrap_err().to_string().contains("reason"));
     let response = break_glass(&mut world, "ana", id, "nobody answers");
@@ -56,9 +40,11 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     world.lost.clear();
     world.workers.get_mut(EAST).unwrap().restart();
     world.advance(Millis::mins(12));
-    let second = lose_holder_region(&mut world);
-    let barred = break_glass(&mut world, "ana", second, "again").unwrap_err().to_string();
-    assert!(barred.contains("cryptorun replication review P-1"), "{barred}");
+    let second = world.lose_holder_region();
+    assert_refused(
+        break_glass(&mut world, "ana", second, "again"),
+        "cryptorun replication review P-1",
+    );
     assert!(review(&mut world, "ana", id).is_err(), "a user cannot review their own break-glass");
     review(&mut world, "ben", id).unwrap();
     assert!(world.machine.unreviewed_break_glass().is_empty());
@@ -71,6 +57,5 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
 fn break_glass_is_refused_for_a_switchover() {
     let mut world = World::current(Mode::Approve);
     let id = world.switchover("us-west-2");
-    let refused = break_glass(&mut world, "ana", id, "now").unwrap_err().to_string();
-    assert!(refused.contains("a switchover can wait"), "{refused}");
+    assert_refused(break_glass(&mut world, "ana", id, "now"), "a switchover can wait");
 }

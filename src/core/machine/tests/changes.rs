@@ -4,11 +4,10 @@
 use super::world::{World, warm};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::change::Change;
-use crate::model::command::{Command, PauseScope, SetLink, Unpause};
+use crate::model::command::{Command, PauseScope, Unpause};
 use crate::model::decision::{Choice, Decision, Verdict};
 use crate::model::promotion::Kind;
 use crate::model::scope::Mode;
-use crate::model::users::Actor;
 use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 use proptest::prelude::*;
@@ -34,35 +33,21 @@ struct Scenario {
     by_user: bool,
 }
 
-fn any_scenario() -> impl Strategy<Value = Scenario> {
-    let rarely = || prop::bool::weighted(0.25);
-    let world = (
-        rarely(),
-        prop::option::of((any::<bool>(), 0u64..90)),
-        prop::bool::weighted(0.15),
-        prop::bool::weighted(0.15),
-        prop::option::weighted(0.3, 30u64..200),
-    );
-    let more = (rarely(), rarely(), rarely(), rarely());
-    let asked = (prop::sample::select(Kind::ALL.to_vec()), any::<bool>());
-    (world, more, asked).prop_map(|(world, more, (kind, by_user))| {
-        let (observe_mode, holder_lost, target_worker_down, third_worker_down, target_lag_secs) =
-            world;
-        let (clock_skewed, check_fails, isolated, paused) = more;
+prop_compose! {
+    fn any_scenario()(
+        observe_mode in prop::bool::weighted(0.25),
+        holder_lost in prop::option::of((any::<bool>(), 0u64..90)),
+        (target_worker_down, third_worker_down) in (prop::bool::weighted(0.15), prop::bool::weighted(0.15)),
+        target_lag_secs in prop::option::weighted(0.3, 30u64..200),
+        [clock_skewed, check_fails, isolated, paused] in prop::array::uniform4(prop::bool::weighted(0.25)),
+        kind in prop::sample::select(Kind::ALL.to_vec()),
+        by_user in any::<bool>(),
+    ) -> Scenario {
         Scenario {
-            observe_mode,
-            holder_lost,
-            target_worker_down,
-            third_worker_down,
-            target_lag_secs,
-            clock_skewed,
-            check_fails,
-            isolated,
-            paused,
-            kind,
-            by_user,
+            observe_mode, holder_lost, target_worker_down, third_worker_down, target_lag_secs,
+            clock_skewed, check_fails, isolated, paused, kind, by_user,
         }
-    })
+    }
 }
 
 fn build_world(wrong: &Scenario) -> World {
@@ -104,9 +89,7 @@ fn build_world(wrong: &Scenario) -> World {
     }
     world.advance(Millis::secs(2));
     if wrong.isolated {
-        let link = Link::Isolated { since: world.now };
-        let set = Command::SetLink(SetLink { region: target, link });
-        world.propose(Actor::Controller, set).answer.unwrap();
+        world.set_link(target.as_str(), Link::Isolated { since: world.now });
     }
     if wrong.paused {
         let span = Millis::mins(60);
@@ -148,10 +131,7 @@ fn apply_change(world: &mut World, request: &mut MoveRequest, change: &Change) {
             world.worker_report_overrides.remove(region);
             world.run_round();
         }
-        Change::Level { region } => {
-            let set = Command::SetLink(SetLink { region: region.clone(), link: Link::Connected });
-            world.propose(Actor::Controller, set).answer.unwrap();
-        }
+        Change::Level { region } => world.set_link(region.as_str(), Link::Connected),
         Change::ClockRight { region } => {
             world.offsets.remove(region);
             world.run_round();
@@ -194,13 +174,8 @@ proptest! {
         // The lag of a worker that is down cannot be observed.
         prop_assume!(!(wrong.target_worker_down && wrong.kind == Kind::Emergency));
         let world = build_world(&wrong);
-        let ask = MoveRequest {
-            kind: wrong.kind,
-            scope: warm(),
-            to: OTHERS[0].into(),
-            by: wrong.by_user.then(|| "ana".into()).into(),
-            promotion: None,
-        };
+        let by = wrong.by_user.then(|| "ana".into()).into();
+        let ask = MoveRequest::new(wrong.kind, &warm(), &OTHERS[0].into(), by);
         let decision = decide::decide(&world.machine, &ask).unwrap();
         prop_assert_eq!(decision.choice == Choice::Act, decision.changes.is_empty(), "{:?}", decision);
         let all: Vec<&Change> = decision.changes.iter().collect();

@@ -1,14 +1,13 @@
 //! Tests of configuration changes, which need the approval of several users.
 
-use super::world::{World, warm};
+use super::world::{World, assert_refused, warm, webhook_driver};
 use crate::model::command::{CommandResult, Outcome};
 use crate::model::config::ClusterConfig;
 use crate::model::config::edit::Edit;
-use crate::model::notify::{Driver, Way};
 use crate::model::promotion::{Outcome as End, PromotionId, State};
 use crate::model::refusal::Refusal;
 use crate::model::rules::{self, Change, RuleId};
-use crate::model::scope::{Mode, ScopeId};
+use crate::model::scope::{Mode, ScopeId, Tier};
 use crate::model::users::{Grant, Person, Role};
 use crate::types::time::Millis;
 
@@ -47,10 +46,8 @@ fn adding_a_user_needs_two_approvals_and_keeps_waiting_promotions() {
     let waiting = world.switchover("us-west-2");
     let newcomer =
         edits(&world, |config| drop(config.people.insert("newcomer".into(), approver())));
-    assert!(matches!(
-        propose_edits(&mut world, "ana", newcomer.clone()),
-        Err(Refusal::NotAllowed { .. })
-    ));
+    let response = propose_edits(&mut world, "ana", newcomer.clone());
+    assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
     let response = propose_edits(&mut world, "root", newcomer);
     assert_eq!(response, Ok(Outcome::Rule { id: RuleId(1), people_missing: 1 }));
     assert!(matches!(world.approve("newcomer", waiting), Err(Refusal::NotAllowed { .. })));
@@ -106,8 +103,7 @@ fn edit_of_an_outdated_value_is_refused() {
     let waiting = propose_edits(&mut world, "root", second.clone());
     assert_eq!(waiting, Err(Refusal::RuleWaits { rule: RuleId(1) }));
     world.approve_rule("ben", 1).unwrap();
-    let late = propose_edits(&mut world, "root", second).unwrap_err().to_string();
-    assert!(late.contains("limits is not what it was"), "{late}");
+    assert_refused(propose_edits(&mut world, "root", second), "limits is not what it was");
     // The inverse edits revert the change.
     let back = first.into_iter().map(Edit::inverse).collect();
     propose_edits(&mut world, "root", back).unwrap();
@@ -131,12 +127,11 @@ fn edits_cannot_lock_users_out_or_break_residency() {
     });
     assert!(one_left.contains("1 may approve for warm/global, which needs 2"), "{one_left}");
     assert!(refused(|_| {}).contains("nothing would change"));
-    let eu = ScopeId::new(crate::model::scope::Tier::Warm, "eu");
+    let eu = ScopeId::new(Tier::Warm, "eu");
     let (was, mut moved) = (config(&world), config(&world));
     moved.scopes.get_mut(&eu).unwrap().members.push("us-east-1".into());
     let edits = was.edits_to(&moved).unwrap();
-    let spread = propose_edits(&mut world, "root", edits).unwrap_err().to_string();
-    assert!(spread.contains("eu-west-1"), "{spread}");
+    assert_refused(propose_edits(&mut world, "root", edits), "eu-west-1");
     moved.scopes.get_mut(&eu).unwrap().residency = None;
     assert!(was.edits_to(&moved).is_err());
 }
@@ -152,8 +147,7 @@ fn removing_the_requester_voids_their_rule_change() {
     let gone = edits(&world, |config| drop(config.people.remove(&"max".into())));
     propose_edits(&mut world, "root", gone).unwrap();
     world.approve_rule("ana", 3).unwrap();
-    let late = world.approve_rule("ben", 2).unwrap_err().to_string();
-    assert!(late.contains("people.max may not any more"), "{late}");
+    assert_refused(world.approve_rule("ben", 2), "people.max may not any more");
     let state = &world.machine.rules()[&RuleId(2)].state;
     assert!(matches!(state, rules::State::Ended(rules::Outcome::Void { .. })), "{state:?}");
 }
@@ -161,8 +155,7 @@ fn removing_the_requester_voids_their_rule_change() {
 #[test]
 fn audit_log_masks_secrets_in_addresses() {
     let mut world = World::current(Mode::Approve);
-    let way = Way::Webhook { url: "https://hooks.example/s3cret".to_owned() };
-    let driver = Driver { way, bearer_file: None, may_refuse: false };
+    let driver = webhook_driver("https://hooks.example/s3cret");
     let edits = edits(&world, |config| drop(config.traffic.insert("balancer".into(), driver)));
     propose_edits(&mut world, "root", edits).unwrap();
     world.approve_rule("ben", 1).unwrap();
@@ -175,18 +168,17 @@ fn audit_log_masks_secrets_in_addresses() {
 #[test]
 fn a_scope_is_added_while_the_cluster_runs() {
     let mut world = World::current(Mode::Approve);
-    let cold = ScopeId::new(crate::model::scope::Tier::Cold, "global");
+    let cold = ScopeId::new(Tier::Cold, "global");
     let new = |config: &mut ClusterConfig| {
         let policy = config.scopes.values().next().unwrap().clone();
-        config.scopes.insert(ScopeId::new(crate::model::scope::Tier::Cold, "global"), policy);
+        config.scopes.insert(ScopeId::new(Tier::Cold, "global"), policy);
     };
     let edits = edits(&world, new);
     let mut lost = edits.clone();
     if let Edit::NewScope { policy, .. } = &mut lost[0] {
         policy.members.push("mars-1".into());
     }
-    let strange = propose_edits(&mut world, "root", lost).unwrap_err().to_string();
-    assert!(strange.contains("mars-1, which is no region"), "{strange}");
+    assert_refused(propose_edits(&mut world, "root", lost), "mars-1, which is no region");
     propose_edits(&mut world, "root", edits).unwrap();
     assert!(!world.machine.scopes().contains_key(&cold), "one person is not enough");
     world.approve_rule("ben", 1).unwrap();

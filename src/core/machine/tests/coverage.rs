@@ -1,7 +1,6 @@
 //! Tests that a target whose feed lacks one of the scope's symbols blocks a switchover, but not a failover.
 
-use super::world::{World, warm};
-use crate::machine::decide::{MoveRequest, decide};
+use super::world::{EAST, WEST, World};
 use crate::model::change::Change;
 use crate::model::decision::{Choice, Decision, PredicateName, Verdict};
 use crate::model::promotion::Kind;
@@ -9,19 +8,10 @@ use crate::model::report::{COVERS_PREFIX, WorkerReport};
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
 
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
-
 fn lacks_ether(report: &mut WorkerReport) {
     for scope in report.scopes.values_mut() {
         scope.checks.insert(format!("{COVERS_PREFIX}ETH/USD"), Verdict::Inconclusive);
     }
-}
-
-fn decide_move(world: &World, kind: Kind) -> Decision {
-    let by = Some("ana".into()).into();
-    let request = MoveRequest { kind, scope: warm(), to: WEST.into(), by, promotion: None };
-    decide(&world.machine, &request).unwrap()
 }
 
 fn checks_value(decision: &Decision) -> &str {
@@ -34,7 +24,7 @@ fn switchover_is_refused_if_the_target_lacks_a_symbol() {
     let mut world = World::current(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), lacks_ether);
     world.advance(Millis::secs(5));
-    let refused = decide_move(&world, Kind::Switchover);
+    let refused = world.decide(Kind::Switchover, WEST, Some("ana"));
     assert_eq!(refused.choice, Choice::Refuse);
     assert!(checks_value(&refused).ends_with("no feed of ETH/USD"), "{}", checks_value(&refused));
     let suggested = refused.changes.iter().find(|it| matches!(it, Change::ChecksPass { .. }));
@@ -43,22 +33,19 @@ fn switchover_is_refused_if_the_target_lacks_a_symbol() {
     // A symbol that the holder lacks too does not block the move.
     world.worker_report_overrides.insert(EAST.into(), lacks_ether);
     world.advance(Millis::secs(5));
-    assert_ne!(decide_move(&world, Kind::Switchover).choice, Choice::Refuse);
+    assert_ne!(world.decide(Kind::Switchover, WEST, Some("ana")).choice, Choice::Refuse);
 }
 
 #[test]
 fn failover_is_allowed_if_the_target_lacks_a_symbol() {
     let mut world = World::current(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), lacks_ether);
-    let now = world.now;
-    world.lost.insert(EAST.into(), now);
+    world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
-    let decision = decide_move(&world, Kind::Failover);
+    let decision = world.decide(Kind::Failover, WEST, Some("ana"));
     assert_ne!(decision.choice, Choice::Refuse, "{:?}", decision.blocking().collect::<Vec<_>>());
-    assert!(
-        checks_value(&decision).ends_with("no feed of ETH/USD"),
-        "the missing symbol is still shown"
-    );
+    let checks = checks_value(&decision);
+    assert!(checks.ends_with("no feed of ETH/USD"), "the missing symbol is still shown");
 }
 
 #[test]
@@ -66,5 +53,5 @@ fn missing_symbol_blocks_nothing_before_the_upgrade() {
     let mut world = World::running(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), lacks_ether);
     world.advance(Millis::secs(5));
-    assert_ne!(decide_move(&world, Kind::Switchover).choice, Choice::Refuse);
+    assert_ne!(world.decide(Kind::Switchover, WEST, Some("ana")).choice, Choice::Refuse);
 }

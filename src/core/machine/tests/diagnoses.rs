@@ -1,10 +1,9 @@
 //! Tests that reports produce each class of `docs/detection.md`, and that similar classes are told apart.
 
-use super::world::{World, warm};
-use crate::machine::decide::{self, MoveRequest, Requester};
+use super::world::{EAST, EU, WEST, World, approve_command, promotion_request, warm};
+use crate::machine::decide::{self, MoveRequest};
 use crate::machine::diagnose::{Class, Diagnosis, diagnose, health, offset};
 use crate::model::change::Change;
-use crate::model::command::{Approve, Command, RequestPromotion};
 use crate::model::decision::{Choice, PredicateName, Verdict};
 use crate::model::promotion::{Kind, Outcome, State};
 use crate::model::refusal::Refusal;
@@ -13,14 +12,12 @@ use crate::model::scope::Mode;
 use crate::model::severity::Severity;
 use crate::types::clock_offset::Offset;
 use crate::types::link_stats::{Path, Reach};
-use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
-const EU: &str = "eu-west-1";
+const NONE: [&str; 0] = [];
 
-fn confirmed_classes(world: &World) -> Vec<String> {
+/// Returns the classes of the confirmed diagnoses.
+fn confirmed(world: &World) -> Vec<String> {
     let confirmed = diagnose(&world.machine).into_iter().filter(|found| found.confirmed);
     confirmed.map(|found| found.class.to_string()).collect()
 }
@@ -50,17 +47,11 @@ fn feed_up(report: &mut RegionReport) {
 #[test]
 fn venue_failure_is_local_in_one_region_and_outage_in_two() {
     let mut world = World::running(Mode::Approve);
-    for (region, edit) in [(EAST, feed_down as fn(&mut _)), (WEST, feed_up), (EU, feed_up)] {
-        override_report(&mut world, region, edit);
-    }
+    override_reports(&mut world, [feed_down, feed_up, feed_up]);
     world.advance(Millis::secs(20));
-    assert_eq!(
-        confirmed_classes(&world),
-        Vec::<String>::new(),
-        "a brief feed failure is not an outage"
-    );
+    assert_eq!(confirmed(&world), NONE, "a brief feed failure is not an outage");
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed_classes(&world), ["provider_degraded_local kraken in us-east-1"]);
+    assert_eq!(confirmed(&world), ["provider_degraded_local kraken in us-east-1"]);
     assert!(only_diagnosis(&world).evidence.contains(&"us-west-2 hears it".to_owned()));
     override_report(&mut world, WEST, feed_down);
     world.advance(Millis::secs(40));
@@ -90,7 +81,7 @@ fn venue_outage_lasts_as_long_as_workers_report() {
     assert!(outage.confirmed && outage.lasting >= Millis::secs(40), "{outage:?}");
     override_reports(&mut world, [no_worker; 3]);
     world.advance(Millis::secs(6));
-    assert_eq!(confirmed_classes(&world), Vec::<String>::new(), "no region reports a feed");
+    assert_eq!(confirmed(&world), NONE, "no region reports a feed");
     override_reports(&mut world, [no_worker, silent_for_40_s, silent_for_40_s]);
     world.advance(Millis::secs(6));
     assert!(only_diagnosis(&world).confirmed, "the outage's duration does not restart");
@@ -102,21 +93,17 @@ fn disk_faults_and_errors_degrade_a_region_without_failover() {
     override_report(&mut world, WEST, |report| report.disk = DiskState::Slow);
     override_report(&mut world, EU, |report| report.answers = Answers { all: 19, errors: 19 });
     world.advance(Millis::secs(15));
-    assert_eq!(
-        confirmed_classes(&world),
-        ["slow_disk us-west-2"],
-        "19 responses are too few for a rate"
-    );
+    assert_eq!(confirmed(&world), ["slow_disk us-west-2"], "19 responses are too few for a rate");
     override_report(&mut world, WEST, |report| report.disk = DiskState::Full);
     override_report(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 51 });
     world.advance(Millis::secs(15));
-    assert_eq!(confirmed_classes(&world), ["slow_disk us-west-2", "errors_high eu-west-1"]);
+    assert_eq!(confirmed(&world), ["slow_disk us-west-2", "errors_high eu-west-1"]);
     assert_eq!(diagnose(&world.machine)[0].severity, Severity::Page);
     assert_eq!(health(&world.machine, &WEST.into()).0, 0);
     override_report(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 50 });
     world.advance(Millis::secs(6));
     assert_eq!(
-        confirmed_classes(&world),
+        confirmed(&world),
         ["slow_disk us-west-2"],
         "the error rate is exactly at the limit"
     );
@@ -125,11 +112,7 @@ fn disk_faults_and_errors_degrade_a_region_without_failover() {
         report.answers = Answers { all: 1000, errors: 300 };
     });
     world.advance(Millis::secs(15));
-    assert_eq!(
-        confirmed_classes(&world),
-        ["slow_disk us-west-2"],
-        "the slow disk explains the errors"
-    );
+    assert_eq!(confirmed(&world), ["slow_disk us-west-2"], "the slow disk explains the errors");
     let evidence = diagnose(&world.machine)[0].evidence.concat();
     assert!(evidence.contains("300 of 1000 answers"), "{evidence}");
     assert_eq!(world.holder(), Some(EAST.into()));
@@ -156,11 +139,6 @@ const WEST_IS_AHEAD: [fn(&mut RegionReport); 3] = [
     |report| west_is_ahead(report, EU),
 ];
 
-fn lose(world: &mut World, region: &str) {
-    let now = world.now;
-    world.lost.insert(region.into(), now);
-}
-
 #[test]
 fn third_clock_identifies_the_wrong_one() {
     let mut world = World::running(Mode::Approve);
@@ -176,7 +154,7 @@ fn third_clock_identifies_the_wrong_one() {
     assert_eq!((west.ms, west.lower_bound_ms()), (1500, 1465));
     assert_eq!([off(&world, EAST), off(&world, EU)], [Some(Offset::default()); 2]);
     // Once the clock is known to be wrong, one witness confirms it, and that witness's own clock is not blamed.
-    lose(&mut world, EU);
+    world.lost.insert(EU.into(), world.now);
     world.advance(Millis::secs(20));
     assert_eq!(off(&world, WEST).map(|o| o.ms), Some(1500));
     assert_eq!(off(&world, EAST), None);
@@ -226,7 +204,7 @@ fn quarantined_clock_is_ignored_until_correct_for_a_minute() {
 #[test]
 fn two_disagreeing_clocks_blame_neither() {
     let mut world = World::running(Mode::Approve);
-    lose(&mut world, EU);
+    world.lost.insert(EU.into(), world.now);
     world.advance(Millis::secs(20));
     override_reports(&mut world, WEST_IS_AHEAD);
     world.advance(Millis::secs(20));
@@ -238,7 +216,7 @@ fn unreliable_witness_blocks_the_controller_but_not_users() {
     let mut world = World::running(Mode::Approve);
     override_reports(&mut world, WEST_IS_AHEAD);
     world.advance(Millis::secs(15));
-    lose(&mut world, EAST);
+    world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
     let doubt = |world: &World| {
         let lost = diagnose(&world.machine).into_iter().find(|found| found.confirmed).unwrap();
@@ -248,19 +226,12 @@ fn unreliable_witness_blocks_the_controller_but_not_users() {
     assert_eq!(doubt(&world).as_deref(), Some("the clock of us-west-2 is 1500 ms off"));
     assert_eq!(world.machine.promotions().len(), 0, "the controller requests no failover");
 
-    let request = |by: Option<&str>| MoveRequest {
-        kind: Kind::Failover,
-        scope: warm(),
-        to: EU.into(),
-        by: by.map(Into::into).into(),
-        promotion: None,
-    };
-    let own = decide::decide(&world.machine, &request(None)).unwrap();
+    let own = world.decide(Kind::Failover, EU, None);
     assert_eq!(own.choice, Choice::Refuse);
     let names: Vec<_> = own.blocking().map(|p| p.name).collect();
     assert_eq!(names, [PredicateName::Witnesses]);
     assert_eq!(own.changes[0], Change::PersonAsks);
-    let person = decide::decide(&world.machine, &request(Some("ana"))).unwrap();
+    let person = world.decide(Kind::Failover, EU, Some("ana"));
     assert_eq!(person.choice, Choice::Ask);
     let shown = person.predicates.iter().find(|p| p.name == PredicateName::Witnesses).unwrap();
     assert_eq!((shown.verdict, shown.hard), (Verdict::No, false));
@@ -282,7 +253,8 @@ fn unreliable_witness_blocks_the_controller_but_not_users() {
     world.advance(Millis::secs(10));
     let promotion = &world.machine.promotions()[&id];
     assert!(promotion.is_open());
-    assert_eq!(world.machine.bound_differences(promotion), []);
+    let decision = decide::decide(&world.machine, &MoveRequest::of(promotion)).unwrap();
+    assert_eq!(promotion.bound.differences(&world.machine.bound_facts(&decision)), []);
 }
 
 /// Reports slow round trips to the given regions, and normal ones to the others.
@@ -298,22 +270,22 @@ fn region_is_overloaded_only_if_slow_to_all_others() {
     let mut world = World::running(Mode::Approve);
     override_reports(&mut world, [|r| set_slow_paths(r, &[WEST]), |_| {}, |_| {}]);
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed_classes(&world), Vec::<String>::new(), "one link is slow");
+    assert_eq!(confirmed(&world), NONE, "one link is slow");
     override_reports(
         &mut world,
         [|r| set_slow_paths(r, &[WEST]), |_| {}, |r| set_slow_paths(r, &[WEST])],
     );
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed_classes(&world), ["overloaded us-west-2"]);
+    assert_eq!(confirmed(&world), ["overloaded us-west-2"]);
     override_reports(
         &mut world,
         [|r| set_slow_paths(r, &[WEST, EU]), |_| {}, |r| set_slow_paths(r, &[WEST, EAST])],
     );
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed_classes(&world), Vec::<String>::new(), "everything is slow");
+    assert_eq!(confirmed(&world), NONE, "everything is slow");
     override_reports(&mut world, [|_| {}, |r| r.stood_still = Millis(1500), |_| {}]);
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed_classes(&world), ["overloaded us-west-2"]);
+    assert_eq!(confirmed(&world), ["overloaded us-west-2"]);
     assert!(
         only_diagnosis(&world)
             .evidence
@@ -329,12 +301,11 @@ fn unstable_link_is_flapping_regardless_of_its_current_state() {
     }
     override_report(&mut world, EAST, |report| set_flapping(report, WEST));
     world.advance(Millis::secs(6));
-    assert_eq!(confirmed_classes(&world), Vec::<String>::new(), "the other end was restarted");
+    assert_eq!(confirmed(&world), NONE, "the other end was restarted");
     override_report(&mut world, WEST, |report| set_flapping(report, EAST));
     world.advance(Millis::secs(6));
     assert_eq!(only_diagnosis(&world).class, Class::Flapping { a: EAST.into(), b: WEST.into() });
-    let now = world.now;
-    world.cut.insert((RegionName::from(EAST), RegionName::from(WEST)), now);
+    world.cut.insert((EAST.into(), WEST.into()), world.now);
     world.advance(Millis::secs(6));
     assert_eq!(only_diagnosis(&world).class.as_str(), "flapping");
     override_report(&mut world, EAST, |_| {});
@@ -354,17 +325,16 @@ fn one_sided_failure_counts_only_if_the_other_end_reports() {
             report.control.insert(EAST.into(), Path::down(Millis::secs(6)));
         });
         world.advance(Millis::secs(1));
-        confirmed_classes(&world)
+        confirmed(&world)
     };
     assert_eq!(seen_after(false), ["one_way_link us-west-2 ↛ us-east-1"]);
-    assert_eq!(seen_after(true), [""; 0]);
+    assert_eq!(seen_after(true), NONE);
 }
 
 #[test]
 fn received_probes_show_the_direction_of_a_link_failure() {
     let mut world = World::running(Mode::Approve);
-    let now = world.now;
-    world.cut.insert((RegionName::from(EAST), RegionName::from(WEST)), now);
+    world.cut.insert((EAST.into(), WEST.into()), world.now);
     let receives_west = |report: &mut RegionReport| {
         if let Some(path) = report.control.get_mut(WEST) {
             path.heard_ago = Some(Millis(900));
@@ -372,36 +342,30 @@ fn received_probes_show_the_direction_of_a_link_failure() {
     };
     override_report(&mut world, EAST, receives_west);
     world.advance(Millis::secs(15));
-    assert_eq!(confirmed_classes(&world), ["one_way_link us-east-1 ↛ us-west-2"]);
+    assert_eq!(confirmed(&world), ["one_way_link us-east-1 ↛ us-west-2"]);
     override_report(&mut world, EAST, |_| {});
     world.advance(Millis::secs(6));
-    assert_eq!(
-        confirmed_classes(&world),
-        ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]
-    );
+    assert_eq!(confirmed(&world), ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]);
     // us-west-2 can no longer report, but tells eu-west-1 that it receives us-east-1's probes.
     world.muted.insert(WEST.into());
     override_report(&mut world, EU, |report| {
         report.hears.insert(WEST.into(), [EAST.into(), EU.into()].into());
     });
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed_classes(&world), ["one_way_link us-west-2 ↛ us-east-1"]);
+    assert_eq!(confirmed(&world), ["one_way_link us-west-2 ↛ us-east-1"]);
     override_report(&mut world, EAST, receives_west);
     world.advance(Millis::secs(6));
-    assert_eq!(
-        confirmed_classes(&world),
-        ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]
-    );
+    assert_eq!(confirmed(&world), ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]);
+}
+
+fn freeze_watermarks(report: &mut WorkerReport) {
+    report.scopes.values_mut().for_each(|scope| scope.watermark = WallTime(1));
 }
 
 #[test]
 fn holder_that_renews_without_progress_is_stalled() {
     let mut world = World::running(Mode::Approve);
-    world.worker_report_overrides.insert(EAST.into(), |report| {
-        for scope in report.scopes.values_mut() {
-            scope.watermark = WallTime(1);
-        }
-    });
+    world.worker_report_overrides.insert(EAST.into(), freeze_watermarks);
     // Each batch counts as progress, so the stall shows only between two batches.
     world.advance(Millis::secs(18));
     let stalled: Vec<_> = diagnose(&world.machine);
@@ -424,17 +388,8 @@ fn degraded_regions_do_not_count_as_lost() {
     world.advance(Millis::mins(10));
     assert_eq!(world.holder(), Some(EAST.into()));
     assert_eq!(world.machine.promotions().len(), 0);
-    let request = world.run_as_user(
-        "ana",
-        Command::RequestPromotion(RequestPromotion {
-            kind: Kind::Failover,
-            scope: warm(),
-            from: None,
-            to: WEST.into(),
-            reason: Some("why not".to_owned()),
-            plan: None,
-        }),
-    );
+    let request =
+        world.run_as_user("ana", promotion_request(Kind::Failover, WEST, Some("why not")));
     assert!(matches!(request, Err(Refusal::Predicates { .. })), "{request:?}");
 }
 
@@ -451,14 +406,7 @@ fn restarted_witness_does_not_block_a_failover() {
         .find(|d| !d.confirmed)
         .expect("the loss is not confirmed yet");
     assert_eq!(unsure.class, Class::RegionLost { region: EAST.into() });
-    let request = MoveRequest {
-        kind: Kind::Failover,
-        scope: warm(),
-        to: EU.into(),
-        by: Requester::Person("ana".into()),
-        promotion: None,
-    };
-    let decision = decide::decide(&world.machine, &request).unwrap();
+    let decision = world.decide(Kind::Failover, EU, Some("ana"));
     assert_eq!(decision.blocking().count(), 0, "{decision:#?}");
 }
 
@@ -466,29 +414,18 @@ fn restarted_witness_does_not_block_a_failover() {
 fn stalled_holder_causes_an_emergency_request_once_data_is_old() {
     let mut world = World::running(Mode::Approve);
     world.hung.insert(EAST.into());
-    world.worker_report_overrides.insert(EAST.into(), |report| {
-        for scope in report.scopes.values_mut() {
-            scope.watermark = WallTime(1);
-        }
-    });
+    world.worker_report_overrides.insert(EAST.into(), freeze_watermarks);
     world.advance(Millis::mins(4));
     assert_eq!(world.machine.promotions().len(), 0, "its data is not old enough");
     world.advance(Millis::mins(2));
-    let promotion = world
-        .machine
-        .promotions()
-        .values()
-        .next()
-        .expect("the controller requested a promotion")
-        .clone();
+    let first = world.machine.promotions().values().next().cloned();
+    let promotion = first.expect("the controller requested a promotion");
     assert_eq!(promotion.kind, Kind::Emergency);
     assert!(promotion.reason.as_ref().unwrap().starts_with("stalled_worker"), "{promotion:?}");
     assert_eq!(world.holder(), Some(EAST.into()), "nothing moves by itself");
     let held_under = world.scope().highest;
     for person in ["ana", "ben"] {
-        let approve =
-            Approve { promotion: promotion.id, reason: Some("seen".to_owned()), certificate: None };
-        world.run_as_user(person, Command::Approve(approve)).unwrap();
+        world.run_as_user(person, approve_command(promotion.id, Some("seen"))).unwrap();
     }
     world.advance(Millis::secs(40));
     assert_eq!(world.holder(), Some(promotion.to.clone()));

@@ -1,6 +1,6 @@
 //! Tests of region drains: one approval round covers the moves out and back, and maintenance causes no page.
 
-use super::world::{World, warm};
+use super::world::{EAST, EU, WEST, World, assert_refused, warm};
 use crate::controller::explain::explain;
 use crate::machine::diagnose::{Class, diagnose};
 use crate::machine::notify::due::notices;
@@ -15,9 +15,6 @@ use crate::model::users::Actor;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
-const EU: &str = "eu-west-1";
 const HOUR: Millis = Millis::mins(60);
 
 fn request_drain(world: &mut World, who: &str, region: &str, span: Millis) -> CommandResult {
@@ -36,10 +33,6 @@ fn drain_region(world: &mut World, region: &str, rule: u64) {
 
 fn promotions(world: &World) -> Vec<Promotion> {
     world.machine.promotions().values().cloned().collect()
-}
-
-fn refusal_text<T: std::fmt::Debug>(refused: Result<T, Refusal>) -> String {
-    refused.unwrap_err().to_string()
 }
 
 /// Returns the classes of the diagnoses above severity `Info`, and the number of notices other than resolves.
@@ -110,37 +103,29 @@ fn drained_region_is_refused_as_a_target_until_restored() {
 #[test]
 fn drain_is_refused_without_quorum_or_a_target() {
     let mut world = World::current(Mode::Approve);
-    assert!(matches!(
-        request_drain(&mut world, "guest", EAST, HOUR),
-        Err(Refusal::NotAllowed { .. })
-    ));
-    assert!(
-        refusal_text(request_drain(&mut world, "ana", "mars", HOUR)).contains("not configured")
-    );
-    assert!(
-        refusal_text(request_drain(&mut world, "ana", EAST, Millis::mins(60 * 25)))
-            .contains("between")
-    );
-    assert!(refusal_text(restore(&mut world, EAST)).contains("not drained"));
+    let response = request_drain(&mut world, "guest", EAST, HOUR);
+    assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
+    assert_refused(request_drain(&mut world, "ana", "mars", HOUR), "not configured");
+    assert_refused(request_drain(&mut world, "ana", EAST, Millis::mins(60 * 25)), "between");
+    assert_refused(restore(&mut world, EAST), "not drained");
     drain_region(&mut world, WEST, 1);
-    let second = refusal_text(request_drain(&mut world, "ana", EAST, HOUR));
-    assert!(second.contains("cryptorun region restore us-west-2"), "{second}");
-    assert!(refusal_text(request_drain(&mut world, "ana", WEST, HOUR)).contains("drained until"));
+    assert_refused(
+        request_drain(&mut world, "ana", EAST, HOUR),
+        "cryptorun region restore us-west-2",
+    );
+    assert_refused(request_drain(&mut world, "ana", WEST, HOUR), "drained until");
     restore(&mut world, WEST).unwrap();
     for region in [WEST, EU] {
         world.workers.get_mut(region).unwrap().up = false;
     }
     world.advance(Millis::secs(30));
-    let stuck = refusal_text(request_drain(&mut world, "ana", EAST, HOUR));
-    assert!(stuck.contains("warm/global has nowhere to go"), "{stuck}");
+    assert_refused(request_drain(&mut world, "ana", EAST, HOUR), "warm/global has nowhere to go");
     for region in [WEST, EU] {
         world.workers.get_mut(region).unwrap().restart();
     }
     world.lost.insert(EU.into(), world.now);
     world.advance(Millis::mins(2));
-    assert!(
-        refusal_text(request_drain(&mut world, "ana", EAST, HOUR)).contains("eu-west-1 is lost")
-    );
+    assert_refused(request_drain(&mut world, "ana", EAST, HOUR), "eu-west-1 is lost");
 }
 
 #[test]

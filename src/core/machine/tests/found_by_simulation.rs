@@ -1,12 +1,11 @@
 //! Regression tests for interleavings from simulation runs, reproduced with the state machine alone.
 
-use super::world::{World, warm};
+use super::world::{WEST, World, approve_command, promotion_request};
 use crate::controller::steps;
-use crate::model::command::{Approve, Command, Deny, EndSession, RequestPromotion};
+use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
 use crate::model::promotion::{Kind, Outcome, PromotionId, State, StepState};
 use crate::model::scope::{Mode, Phase};
-use crate::model::session::SessionKey;
 use crate::model::users::Actor;
 use crate::types::time::Millis;
 
@@ -15,27 +14,9 @@ const P1: PromotionId = PromotionId(1);
 /// Returns a world with an approved switchover that the controller has not advanced yet.
 fn world_with_approved_switchover() -> World {
     let mut world = World::running(Mode::Approve);
-    let request = RequestPromotion {
-        kind: Kind::Switchover,
-        scope: warm(),
-        from: None,
-        to: "us-west-2".into(),
-        reason: Some("a drill".to_owned()),
-        plan: None,
-    };
-    propose_as(&mut world, "ana", Command::RequestPromotion(request));
-    propose_as(&mut world, "ben", approval());
+    world.propose_as("ana", promotion_request(Kind::Switchover, WEST, Some("a drill"))).unwrap();
+    world.propose_as("ben", approve_command(P1, None)).unwrap();
     world
-}
-
-fn approval() -> Command {
-    Command::Approve(Approve { promotion: P1, reason: None, certificate: None })
-}
-
-/// Applies one command of a user, without running the workers or the controller.
-fn propose_as(world: &mut World, person: &str, command: Command) {
-    let applied = world.propose(Actor::Person(person.into()), command);
-    applied.answer.expect("the command is accepted");
 }
 
 /// Advances the promotion entry by entry, until the step is in the wanted state.
@@ -54,11 +35,6 @@ fn run_until_step(world: &mut World, step: Step, wanted: &StepState) {
     panic!("never at {step}: {:?}", world.machine.promotions()[&P1]);
 }
 
-fn end_session(world: &mut World, key: SessionKey) {
-    let actor = Actor::Worker(key.worker.to_string());
-    world.propose(actor, Command::EndSession(EndSession { session: key })).answer.expect("ends");
-}
-
 fn rolled_back(world: &World) -> bool {
     let state = &world.machine.promotions()[&P1].state;
     matches!(state, State::Ended(Outcome::RolledBack { .. }))
@@ -71,7 +47,7 @@ fn denial_before_an_in_flight_reserve_prevents_the_reservation() {
     let mut commands = steps::advance(&world.machine).into_iter();
     let reserve = commands.find(|c| matches!(c, Command::Reserve(_))).expect("comes next");
     let deny = Deny { promotion: P1, reason: "not now".to_owned() };
-    propose_as(&mut world, "eve", Command::Deny(deny));
+    world.propose_as("eve", Command::Deny(deny)).unwrap();
     assert!(world.propose(Actor::Controller, reserve).answer.is_err());
     assert_eq!(world.scope().reservation, None);
     world.advance(Millis::secs(60));
@@ -83,7 +59,7 @@ fn losing_the_candidate_during_fetch_tail_rolls_back() {
     let mut world = world_with_approved_switchover();
     run_until_step(&mut world, Step::FetchTail, &StepState::Started);
     let candidate = world.machine.promotions()[&P1].candidate.clone().expect("was named");
-    end_session(&mut world, candidate);
+    world.end_session(candidate);
     world.advance(Millis::secs(60));
     assert!(rolled_back(&world), "{:?}", world.machine.promotions()[&P1].state);
     assert_eq!(world.scope().phase, Phase::Active);
@@ -94,7 +70,7 @@ fn losing_the_holder_before_the_drain_rolls_back() {
     let mut world = world_with_approved_switchover();
     run_until_step(&mut world, Step::Drain, &StepState::Pending);
     let holder = world.scope().lease.as_ref().map(|lease| lease.holder.clone()).expect("is held");
-    end_session(&mut world, holder);
+    world.end_session(holder);
     world.advance(Millis::secs(60));
     assert!(rolled_back(&world), "{:?}", world.machine.promotions()[&P1].state);
     assert_eq!(world.scope().phase, Phase::Active);

@@ -1,24 +1,16 @@
 //! Tests that a scope never gets stuck after outages, limits on the controller, clean releases or ended grants.
 
-use super::world::{World, warm};
+use super::world::{EAST, WEST, World, promotion_request, warm};
 use crate::model::application::IDLE;
-use crate::model::command::{Command, Deny, Release, RequestPromotion};
+use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
-use crate::model::promotion::{Kind, Outcome, Promotion, PromotionId, State, StepState};
+use crate::model::promotion::{Kind, Outcome, PromotionId, State, StepState};
 use crate::model::report::WorkerReport;
 use crate::model::scope::{Mode, ScopeId, Tier};
-use crate::model::users::Actor;
 use crate::types::time::Millis;
-
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
 
 fn set_worker_up(world: &mut World, region: &str, is_up: bool) {
     world.workers.get_mut(region).unwrap().up = is_up;
-}
-
-fn last_promotion(world: &World) -> &Promotion {
-    world.machine.promotions().values().next_back().unwrap()
 }
 
 /// Returns how many of six expiries the holder's region recovers from.
@@ -57,11 +49,11 @@ fn lost_twice() -> World {
 #[test]
 fn cooldown_asks_for_approval_and_ends_by_itself() {
     let mut world = lost_twice();
-    let request = last_promotion(&world).clone();
+    let request = world.last_promotion().clone();
     assert_eq!((&request.state, request.people_needed), (&State::Waiting, 2));
     assert!(request.reason.unwrap().contains("may not fail over by itself now (cooldown"));
     world.advance(Millis::mins(9));
-    assert!(world.holder().is_some() && last_promotion(&world).people_needed == 0);
+    assert!(world.holder().is_some() && world.last_promotion().people_needed == 0);
 }
 
 #[test]
@@ -77,14 +69,10 @@ fn request_in_the_cooldown_can_be_approved() {
 #[test]
 fn denied_request_is_not_repeated_during_the_cooldown() {
     let mut world = lost_twice();
-    world
-        .run_as_user(
-            "ana",
-            Command::Deny(Deny { promotion: PromotionId(2), reason: "wait".into() }),
-        )
-        .unwrap();
+    let deny = Deny { promotion: PromotionId(2), reason: "wait".into() };
+    world.run_as_user("ana", Command::Deny(deny)).unwrap();
     world.advance(Millis::mins(2));
-    assert_eq!(last_promotion(&world).id, PromotionId(2));
+    assert_eq!(world.last_promotion().id, PromotionId(2));
 }
 
 #[test]
@@ -102,26 +90,11 @@ fn scope_has_its_own_detection_time() {
 fn clean_release_lets_users_promote_at_once() {
     let mut world = World::current(Mode::Approve);
     set_worker_up(&mut world, EAST, false);
-    let lease = world.scope().lease.clone().unwrap();
-    let (end, keep_for) = (world.workers[EAST].end, Some(Millis::secs(60)));
-    let release =
-        Release { session: lease.holder.clone(), scope: warm(), token: lease.token, end, keep_for };
-    let actor = Actor::Worker(lease.holder.worker.to_string());
-    world.propose(actor.clone(), Command::Release(release)).answer.unwrap();
-    let end = Command::EndSession(crate::model::command::EndSession { session: lease.holder });
-    world.propose(actor, end).answer.unwrap();
+    let session = world.release_lease(Millis::secs(60));
+    world.end_session(session);
     world.advance(Millis::secs(1));
     assert!(world.machine.promotions().is_empty(), "the controller waits for the worker's return");
-    let (reason, to) = (Some("stopped".to_owned()), WEST.into());
-    let request = RequestPromotion {
-        kind: Kind::Failover,
-        scope: warm(),
-        from: None,
-        to,
-        reason,
-        plan: None,
-    };
-    world.run_as_user("ana", Command::RequestPromotion(request)).unwrap();
+    world.run_as_user("ana", promotion_request(Kind::Failover, WEST, Some("stopped"))).unwrap();
     world.approve("ben", PromotionId(1)).unwrap();
     world.advance(Millis::secs(5));
     assert_eq!(world.holder(), Some(WEST.into()));
@@ -136,14 +109,12 @@ fn promotion_ends_when_its_grant_ends() {
     let id = world.switchover(WEST);
     world.approve("ben", id).unwrap();
     world.advance(Millis::secs(10));
-    assert!(last_promotion(&world).is_at_step(Step::Activate));
+    assert!(world.last_promotion().is_at_step(Step::Activate));
     set_worker_up(&mut world, WEST, false);
     world.advance(Millis::secs(12));
-    assert_eq!(last_promotion(&world).state, State::Ended(Outcome::Done));
-    assert!(matches!(
-        last_promotion(&world).step(Step::Activate).unwrap().state,
-        StepState::Failed { .. }
-    ));
+    assert_eq!(world.last_promotion().state, State::Ended(Outcome::Done));
+    let activation = world.last_promotion().step(Step::Activate).unwrap();
+    assert!(matches!(activation.state, StepState::Failed { .. }));
 }
 
 #[test]
@@ -151,7 +122,7 @@ fn failover_records_the_length_of_the_outage() {
     let mut world = World::current(Mode::Auto);
     set_worker_up(&mut world, EAST, false);
     world.advance(Millis::secs(100));
-    let outage = last_promotion(&world).measured.write_pause_ms.unwrap();
+    let outage = world.last_promotion().measured.write_pause_ms.unwrap();
     assert!((60_000..80_000).contains(&outage), "{outage}");
 }
 
@@ -166,12 +137,12 @@ fn an_idle_job_is_switched_over_without_a_lease_once_it_is_approved() {
     world.advance(Millis::secs(5));
     assert_eq!(world.scope().assigned.as_str(), EAST);
     for user in ["ben", "eve"] {
-        if last_promotion(&world).state == State::Waiting {
+        if world.last_promotion().state == State::Waiting {
             world.approve(user, id).unwrap();
         }
     }
     world.advance(Millis::secs(5));
-    assert_eq!(last_promotion(&world).state, State::Ended(Outcome::Done));
+    assert_eq!(world.last_promotion().state, State::Ended(Outcome::Done));
     assert_eq!(world.scope().assigned.as_str(), WEST);
     assert!(world.scope().is_idle() && world.holder().is_none());
 }

@@ -1,12 +1,9 @@
 //! Tests that ordinary operator actions and mistakes do not stop writes, and that missed deadlines raise an alert.
 
-use super::world::{World, config, warm};
+use super::world::{EAST, World, approve_command, config, promotion_request, warm};
 use crate::machine::diagnose::{Class, Diagnosis, diagnose};
 use crate::machine::notify::due::notices;
-use crate::model::command::{
-    Approve, Command, CommandResult, EndSession, Found, Initialize, OpenSession, Outcome, Release,
-    RequestPromotion,
-};
+use crate::model::command::{Command, CommandResult, Found, Initialize, OpenSession, Outcome};
 use crate::model::config::{CLUSTER_VERSION, ClusterId};
 use crate::model::notify::Event;
 use crate::model::plan::Step;
@@ -15,9 +12,8 @@ use crate::model::refusal::Refusal;
 use crate::model::scope::Mode;
 use crate::model::session::{SessionKey, WorkerAddresses};
 use crate::model::users::Actor;
+use crate::types::link_stats::Reach;
 use crate::types::time::Millis;
-
-const EAST: &str = "us-east-1";
 
 fn stop_worker(world: &mut World) {
     world.workers.get_mut(EAST).unwrap().up = false;
@@ -35,26 +31,18 @@ fn crash_and_restart(world: &mut World) {
 }
 
 fn restart_cleanly(world: &mut World) {
-    let lease = world.scope().lease.clone().unwrap();
-    let (end, keep_for) = (world.workers[EAST].end, Some(Millis::secs(30)));
-    let actor = Actor::Worker(lease.holder.worker.to_string());
-    let release =
-        Release { session: lease.holder, scope: warm(), token: lease.token, end, keep_for };
-    world.propose(actor, Command::Release(release)).answer.unwrap();
+    world.release_lease(Millis::secs(30));
     start_worker(world);
 }
 
 fn restart_without_release(world: &mut World) {
     let session = world.scope().lease.clone().unwrap().holder;
-    let actor = Actor::Worker(session.worker.to_string());
-    world.propose(actor, Command::EndSession(EndSession { session })).answer.unwrap();
+    world.end_session(session);
     start_worker(world);
 }
 
 fn request_grant_in_place(world: &mut World) -> CommandResult {
-    let (kind, scope, to) = (Kind::Failover, warm(), EAST.into());
-    let request = RequestPromotion { kind, scope, from: None, to, reason: None, plan: None };
-    world.run_as_user("ana", Command::RequestPromotion(request))
+    world.run_as_user("ana", promotion_request(Kind::Failover, EAST, None))
 }
 
 fn open_second_process(world: &mut World, random: u64) -> CommandResult {
@@ -128,8 +116,7 @@ fn vacant_scope_is_granted_in_place_with_approval() {
     };
     world.advance(Millis::secs(5));
     assert_eq!(world.holder(), None, "it needs its approvals");
-    let approval = Approve { promotion: id, reason: Some("repaired".into()), certificate: None };
-    world.run_as_user("ben", Command::Approve(approval)).unwrap();
+    world.run_as_user("ben", approve_command(id, Some("repaired"))).unwrap();
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), Some(EAST.into()));
     assert_eq!(world.machine.promotions()[&id].state, State::Ended(promotion::Outcome::Done));
@@ -211,7 +198,7 @@ fn stopped_worker_is_not_diagnosed_as_a_link_fault() {
     for region in [EAST, "us-west-2"] {
         world.report_overrides.insert(region.into(), |report| {
             let path = report.data.get_mut("eu-west-1").unwrap();
-            path.reach = crate::types::link_stats::Reach::Down { for_ms: Millis::secs(20) };
+            path.reach = Reach::Down { for_ms: Millis::secs(20) };
         });
     }
     world.advance(Millis::secs(20));

@@ -3,11 +3,12 @@
 //! After each entry, `World::propose` checks that `apply` is deterministic, that `changed` is exact, that tokens only
 //! grow and that the audit chain verifies. This file checks the properties that depend on the passage of time.
 
-use super::world::{World, warm};
-use crate::controller::explain;
-use crate::controller::steps;
-use crate::model::command::{Approve, Command, Deny, RequestPromotion};
-use crate::model::promotion::{Kind, PromotionId, State};
+use super::world::{World, approve_command, promotion_request, warm};
+use crate::controller::{explain, steps};
+use crate::machine::diagnose::{Class, diagnose};
+use crate::model::command::{Approve, Command, Deny};
+use crate::model::plan::Step;
+use crate::model::promotion::{Kind, Outcome, PromotionId, State};
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
 use crate::types::region::{RegionName, SHIPPED_ALIASES};
@@ -54,36 +55,28 @@ fn apply_event(world: &mut World, event: &Event) {
     match event {
         Event::Advance(secs) => world.advance(Millis::secs(*secs)),
         Event::Lose(i) => {
-            let now = world.now;
             // Lose at most one region: without a quorum no entries commit, which this world does not model.
             if world.lost.is_empty() {
-                world.lost.insert(region(*i), now);
+                world.lost.insert(region(*i), world.now);
             }
         }
         Event::Recover(i) => drop(world.lost.remove(&region(*i))),
         Event::Cut(a, b) if a != b => {
-            let now = world.now;
             world.cut.clear();
-            world.cut.insert((region(*a), region(*b)), now);
+            world.cut.insert((region(*a), region(*b)), world.now);
         }
         Event::Cut(..) | Event::Heal => world.cut.clear(),
         Event::Kill(i) => world.workers.get_mut(&region(*i)).unwrap().up = false,
         Event::Start(i) => world.workers.get_mut(&region(*i)).unwrap().restart(),
         Event::Request(kind, to, who) => {
-            let request = RequestPromotion {
-                kind: [Kind::Switchover, Kind::Failover, Kind::Emergency][*kind],
-                scope: warm(),
-                from: None,
-                to: region(*to),
-                reason: Some("asked by the test".to_owned()),
-                plan: None,
-            };
-            let _ = world.run_as_user(USERS[*who], Command::RequestPromotion(request));
+            let request = promotion_request(
+                Kind::ALL[*kind],
+                region(*to).as_str(),
+                Some("asked by the test"),
+            );
+            let _ = world.run_as_user(USERS[*who], request);
         }
-        Event::Approve(id, who) => {
-            let approve = Approve { promotion: PromotionId(*id), reason: None, certificate: None };
-            let _ = world.run_as_user(USERS[*who], Command::Approve(approve));
-        }
+        Event::Approve(id, who) => drop(world.approve(USERS[*who], PromotionId(*id))),
         Event::Deny(id, who) => {
             let deny = Deny { promotion: PromotionId(*id), reason: "no".to_owned() };
             let _ = world.run_as_user(USERS[*who], Command::Deny(deny));
@@ -91,14 +84,15 @@ fn apply_event(world: &mut World, event: &Event) {
     }
 }
 
-fn heal(world: &mut World) {
+/// Applies the events to a running world, and then ends all faults.
+fn healed_world_after(events: &[Event]) -> World {
+    let mut world = World::running(Mode::Approve);
+    world.is_random = true;
+    events.iter().for_each(|event| apply_event(&mut world, event));
     world.lost.clear();
     world.cut.clear();
-    for worker in world.workers.values_mut() {
-        if !worker.up {
-            worker.restart();
-        }
-    }
+    world.workers.values_mut().filter(|worker| !worker.up).for_each(|worker| worker.restart());
+    world
 }
 
 proptest! {
@@ -109,12 +103,7 @@ proptest! {
     fn region_changes_need_approvals_and_promotions_end(
         events in prop::collection::vec(event(), 1..25),
     ) {
-        let mut world = World::running(Mode::Approve);
-        world.is_random = true;
-        for event in &events {
-            apply_event(&mut world, event);
-        }
-        heal(&mut world);
+        let mut world = healed_world_after(&events);
         world.advance(Millis::mins(8));
         for epoch in &world.scope().history {
             match epoch.promotion.map(|id| &world.machine.promotions()[&id]) {
@@ -135,12 +124,7 @@ proptest! {
     fn healed_cluster_has_a_holder_or_an_allowed_promotion(
         events in prop::collection::vec(event(), 1..25),
     ) {
-        let mut world = World::running(Mode::Approve);
-        world.is_random = true;
-        for event in &events {
-            apply_event(&mut world, event);
-        }
-        heal(&mut world);
+        let mut world = healed_world_after(&events);
         world.advance(Millis::mins(3));
         let open = || SHIPPED_ALIASES.iter().any(|(name, _)| {
             explain::explain(&world.machine, &warm(), &RegionName::from(*name), None)
@@ -183,8 +167,7 @@ proptest! {
         let mut world = World::running(Mode::Auto);
         world.is_random = true;
         let before = world.scope().history.clone();
-        let now = world.now;
-        world.cut.insert((region(a), region((a + step) % 3)), now);
+        world.cut.insert((region(a), region((a + step) % 3)), world.now);
         world.advance(Millis::secs(secs));
         prop_assert_eq!(&before, &world.scope().history);
         prop_assert!(world.holder().is_some());
@@ -220,9 +203,7 @@ fn steps_that_need_no_worker_are_proposed_together() {
     let requested =
         world.machine.promotions().keys().next().copied().expect("the controller asked");
     for person in ["ben", "eve"] {
-        let approve = Approve { promotion: requested, reason: None, certificate: None };
-        let actor = Actor::Person(person.into());
-        world.propose(actor, Command::Approve(approve)).answer.unwrap();
+        world.propose_as(person, approve_command(requested, None)).unwrap();
     }
     let chain = steps::plan_ahead(&world.machine, world.index(), &[], steps::advance);
     let words: Vec<String> = chain
@@ -243,11 +224,9 @@ fn steps_that_need_no_worker_are_proposed_together() {
 /// The far end of a cut link cannot report if the leader is at the near end, so the third region's report decides.
 #[test]
 fn cut_from_the_leader_is_diagnosed_through_the_third_region() {
-    use crate::machine::diagnose::{Class, diagnose};
     let mut world = World::running(Mode::Approve);
     let (a, b) = (region(0), region(2));
-    let now = world.now;
-    world.cut.insert((a.clone(), b.clone()), now);
+    world.cut.insert((a.clone(), b.clone()), world.now);
     world.muted.insert(b.clone());
     world.advance(Millis::secs(30));
     let found = diagnose(&world.machine);
@@ -258,7 +237,6 @@ fn cut_from_the_leader_is_diagnosed_through_the_third_region() {
 /// The region's node and worker are unreachable, but the worker still renews through another region's node.
 #[test]
 fn a_region_whose_worker_renews_is_not_lost() {
-    use crate::machine::diagnose::{Class, diagnose};
     let mut world = World::running(Mode::Approve);
     let (hidden, now) = (region(0), world.now);
     for other in [region(1), region(2)] {
@@ -280,22 +258,12 @@ fn a_region_whose_worker_renews_is_not_lost() {
 /// where it ended, so the lease's expiry alone must not complete a switchover.
 #[test]
 fn switchover_rolls_back_if_the_holder_is_lost_before_sealing() {
-    use crate::model::plan::Step;
-    use crate::model::promotion::Outcome;
     let mut world = World::running(Mode::Approve);
     let (from, others) = (world.scope().assigned.clone(), [region(1), region(2)]);
-    let request = RequestPromotion {
-        kind: Kind::Switchover,
-        scope: warm(),
-        from: None,
-        to: others[0].clone(),
-        reason: Some("test".into()),
-        plan: None,
-    };
     let id = PromotionId(1);
-    world.propose(Actor::Person("ana".into()), Command::RequestPromotion(request)).answer.unwrap();
-    let approve = Approve { promotion: id, reason: None, certificate: None };
-    world.propose(Actor::Person("eve".into()), Command::Approve(approve)).answer.unwrap();
+    let request = promotion_request(Kind::Switchover, others[0].as_str(), Some("test"));
+    world.propose_as("ana", request).unwrap();
+    world.propose_as("eve", approve_command(id, None)).unwrap();
     let before = world.scope().history.clone();
     while world.machine.promotions()[&id].token.is_none() {
         world.run_worker(&from);
@@ -305,8 +273,7 @@ fn switchover_rolls_back_if_the_holder_is_lost_before_sealing() {
         }
     }
     assert_eq!(world.machine.promotions()[&id].current_step().map(|s| s.step), Some(Step::Seal));
-    let now = world.now;
-    world.lost.insert(from, now);
+    world.lost.insert(from, world.now);
     world.advance(Millis::secs(40));
     let ended = &world.machine.promotions()[&id].state;
     assert!(matches!(ended, State::Ended(Outcome::RolledBack { .. })), "{ended:?}");

@@ -1,15 +1,11 @@
 //! Tests of competing promotions of one scope: when one moves the scope, the other is superseded.
 
+use super::world::{EAST, EU, WEST, World, warm};
 use crate::machine::notify::due::notices;
-use crate::machine::tests::world::{World, warm};
 use crate::model::notify::Event;
 use crate::model::promotion::{Outcome, PromotionId, State};
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
-
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
-const EU: &str = "eu-west-1";
 
 /// Requests two switchovers, and approves and completes the first.
 fn complete_first_of_two_switchovers(world: &mut World) -> (PromotionId, PromotionId) {

@@ -1,6 +1,6 @@
 //! Tests of scheduled switchovers: approved in advance, then started on time, cancelled or reported as missed.
 
-use super::world::{World, warm};
+use super::world::{EAST, WEST, World, assert_refused, warm};
 use crate::machine::notify::due::notices;
 use crate::model::command::{
     CancelRules, Command, CommandResult, Outcome, PauseScope, RestoreRegion,
@@ -10,8 +10,6 @@ use crate::model::schedule::ATTEMPT_WINDOW;
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
 
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
 const HOUR: Millis = Millis::mins(60);
 
 fn request_scheduled(world: &mut World, to: &str, ahead: Millis) -> CommandResult {
@@ -76,16 +74,15 @@ fn blocked_switchover_is_retried_and_then_reported_as_missed() {
 #[test]
 fn schedule_rejects_invalid_or_second_requests_and_can_be_cancelled() {
     let mut world = World::current(Mode::Approve);
-    let refused = |answer: CommandResult| answer.unwrap_err().to_string();
-    assert!(refused(request_scheduled(&mut world, "mars", HOUR)).contains("may not keep it"));
-    assert!(refused(request_scheduled(&mut world, WEST, Millis::ZERO)).contains("that is over"));
-    assert!(
-        refused(request_scheduled(&mut world, WEST, Millis(HOUR.0 * 24 * 8))).contains("ahead")
-    );
+    assert_refused(request_scheduled(&mut world, "mars", HOUR), "may not keep it");
+    assert_refused(request_scheduled(&mut world, WEST, Millis::ZERO), "that is over");
+    assert_refused(request_scheduled(&mut world, WEST, Millis(HOUR.0 * 24 * 8)), "ahead");
     request_scheduled(&mut world, WEST, HOUR).unwrap();
     world.approve_rule("ben", 1).unwrap();
-    let second = refused(request_scheduled(&mut world, "eu-west-1", HOUR));
-    assert!(second.contains("cryptorun replication cancel R-1"), "{second}");
+    assert_refused(
+        request_scheduled(&mut world, "eu-west-1", HOUR),
+        "cryptorun replication cancel R-1",
+    );
     let cancel = || Command::CancelRules(CancelRules { rule: RuleId(1) });
     assert!(world.run_as_user("guest", cancel()).is_err());
     world.run_as_user("ana", cancel()).unwrap();

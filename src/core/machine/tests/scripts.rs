@@ -1,14 +1,13 @@
 //! Scripted tests that an operator can review: `tests/scripts/*.txt`, with the expected output below each command.
 //! `CRYPTORUN_RECORD=1 cargo test -p cryptorun-core scripts` records the output again.
 
-use super::world::{World, warm};
-use crate::controller::explain;
-use crate::model::command::{
-    Approve, Cancel, Command, Deny, PauseScope, RequestPromotion, Unpause,
-};
+use super::world::{World, approve_command, promotion_request, warm};
+use crate::controller::explain::{MoveExplanation, explain};
+use crate::model::command::{Cancel, Command, Deny, PauseScope, Unpause};
 use crate::model::promotion::PromotionId;
 use crate::model::scope::Mode;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::Millis;
 use std::fmt::Write as _;
 
@@ -45,45 +44,41 @@ fn run(script: &str) -> String {
     out.trim_end().to_owned() + "\n"
 }
 
+/// Runs a command that changes only the time or the faults. Returns `false` for any other command.
+fn run_environment_command(world: &mut World, words: &[&str]) -> bool {
+    let region = |i: usize| RegionName::from(words[i]);
+    match words[0] {
+        "advance" => world.advance(Millis::secs(words[1].trim_end_matches('s').parse().unwrap())),
+        "lose" => drop(world.lost.insert(region(1), world.now)),
+        "find" => drop(world.lost.remove(&region(1))),
+        "cut" => drop(world.cut.insert((region(1), region(2)), world.now)),
+        "heal" => world.cut.clear(),
+        "stop-worker" => world.workers.get_mut(&region(1)).unwrap().up = false,
+        "start-worker" => world.workers.get_mut(&region(1)).unwrap().restart(),
+        "clock" => drop(world.offsets.insert(region(1), words[2].parse().unwrap())),
+        _ => return false,
+    }
+    true
+}
+
+fn describe_explanation(explained: MoveExplanation) -> String {
+    let MoveExplanation { decision, command, time_until_allowed, .. } = explained;
+    let advice = command.unwrap_or_else(|| match time_until_allowed {
+        Some(span) => format!("nothing yet, {span} to wait"),
+        None => format!("needs {}", comma_list(&decision.changes)),
+    });
+    format!("{:?} {}: {advice}", decision.choice, decision.kind)
+}
+
 fn run_line(world: &mut World, line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let region = |i: usize| RegionName::from(words[i]);
-    let promotion = |i: usize| words[i].parse::<PromotionId>().unwrap();
-    let rest = |i: usize| Some(words[i..].join(" ")).filter(|text| !text.is_empty());
-    let answer = match words[0] {
-        "advance" => {
-            let secs = words[1].trim_end_matches('s').parse().unwrap();
-            world.advance(Millis::secs(secs));
-            return None;
-        }
-        "lose" => {
-            world.lost.insert(region(1), world.now);
-            return None;
-        }
-        "find" => {
-            world.lost.remove(&region(1));
-            return None;
-        }
-        "cut" => {
-            world.cut.insert((region(1), region(2)), world.now);
-            return None;
-        }
-        "heal" => {
-            world.cut.clear();
-            return None;
-        }
-        "stop-worker" => {
-            world.workers.get_mut(&region(1)).unwrap().up = false;
-            return None;
-        }
-        "start-worker" => {
-            world.workers.get_mut(&region(1)).unwrap().restart();
-            return None;
-        }
-        "clock" => {
-            world.offsets.insert(region(1), words[2].parse().unwrap());
-            return None;
-        }
+    if run_environment_command(world, &words) {
+        return None;
+    }
+    let promotion = || words[1].parse::<PromotionId>().unwrap();
+    let reason = words.get(3..).unwrap_or_default().join(" ");
+    let optional_reason = Some(reason.as_str()).filter(|text| !text.is_empty());
+    let (user, command) = match words[0] {
         "status" => {
             let scope = world.scope();
             let token = scope.epoch().map(|epoch| epoch.token).unwrap_or_default();
@@ -91,62 +86,25 @@ fn run_line(world: &mut World, line: &str) -> Option<String> {
             return Some(format!("{} {}, {holder} token={token}", scope.id, scope.phase));
         }
         "explain" => {
-            let explained = explain::explain(&world.machine, &warm(), &region(1), None)
-                .map_err(|r| r.to_string());
-            return Some(match explained {
-                Err(refusal) => refusal,
-                Ok(explained) => {
-                    let open =
-                        explained.command.unwrap_or_else(|| match explained.time_until_allowed {
-                            Some(span) => format!("nothing yet, {span} to wait"),
-                            None => {
-                                let changes = explained.decision.changes.iter();
-                                let changes: Vec<String> =
-                                    changes.map(ToString::to_string).collect();
-                                format!("needs {}", changes.join(", "))
-                            }
-                        });
-                    format!("{:?} {}: {open}", explained.decision.choice, explained.decision.kind)
-                }
-            });
+            let explained = explain(&world.machine, &warm(), &words[1].into(), None);
+            return Some(
+                explained.map_or_else(|refusal| refusal.to_string(), describe_explanation),
+            );
         }
-        "switchover" | "failover" | "emergency" => world.run_as_user(
-            words[2],
-            Command::RequestPromotion(RequestPromotion {
-                kind: words[0].parse().unwrap(),
-                scope: warm(),
-                from: None,
-                to: region(1),
-                reason: rest(3),
-                plan: None,
-            }),
-        ),
-        "approve" => world.run_as_user(
-            words[2],
-            Command::Approve(Approve {
-                promotion: promotion(1),
-                reason: rest(3),
-                certificate: None,
-            }),
-        ),
-        "deny" => world.run_as_user(
-            words[2],
-            Command::Deny(Deny { promotion: promotion(1), reason: rest(3).unwrap_or_default() }),
-        ),
-        "cancel" => {
-            world.run_as_user(words[2], Command::Cancel(Cancel { promotion: promotion(1) }))
+        kind @ ("switchover" | "failover" | "emergency") => {
+            (words[2], promotion_request(kind.parse().unwrap(), words[1], optional_reason))
         }
-        "pause" => world.run_as_user(
-            words[2],
-            Command::Pause(PauseScope {
-                scope: warm(),
-                reason: rest(3).unwrap_or_default(),
-                span: Millis::mins(words[1].trim_end_matches('m').parse().unwrap()),
-            }),
-        ),
-        "resume" => world.run_as_user(words[1], Command::Unpause(Unpause { scope: warm() })),
+        "approve" => (words[2], approve_command(promotion(), optional_reason)),
+        "deny" => (words[2], Command::Deny(Deny { promotion: promotion(), reason })),
+        "cancel" => (words[2], Command::Cancel(Cancel { promotion: promotion() })),
+        "pause" => {
+            let span = Millis::mins(words[1].trim_end_matches('m').parse().unwrap());
+            (words[2], Command::Pause(PauseScope { scope: warm(), reason, span }))
+        }
+        "resume" => (words[1], Command::Unpause(Unpause { scope: warm() })),
         other => panic!("no script command '{other}'"),
     };
+    let answer = world.run_as_user(user, command);
     answer.err().map(|refusal| format!("refused {}: {refusal}", refusal.kind()))
 }
 
@@ -162,21 +120,6 @@ fn check(name: &str) {
 }
 
 #[test]
-fn lease() {
-    check("lease");
-}
-
-#[test]
-fn promotion() {
-    check("promotion");
-}
-
-#[test]
-fn approval() {
-    check("approval");
-}
-
-#[test]
-fn partition() {
-    check("partition");
+fn scripts_produce_their_recorded_output() {
+    ["lease", "promotion", "approval", "partition"].into_iter().for_each(check);
 }

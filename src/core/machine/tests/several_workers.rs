@@ -1,13 +1,10 @@
 //! Tests of regions with several workers.
 
+use super::world::{EAST, WEST, World, warm};
 use crate::controller::directive::{self, Want};
-use crate::machine::tests::world::{World, warm};
 use crate::model::scope::Mode;
 use crate::model::session::SessionKey;
 use crate::types::time::Millis;
-
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
 
 fn holder(world: &World) -> Option<SessionKey> {
     Some(world.machine.live_lease(&warm())?.holder.clone())

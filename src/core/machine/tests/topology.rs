@@ -1,7 +1,7 @@
 //! Tests of changing symbols, scopes and regions in a running cluster, and of adopting workers' data in a new cluster.
 
 use super::configuration::{config, edits, propose_edits};
-use super::world::{self, World, warm};
+use super::world::{self, WEST, World, assert_refused, warm};
 use crate::model::command::{Command, Found, Outcome, codec};
 use crate::model::config::market::{Assignment, Listing};
 use crate::model::config::{ClusterConfig, ClusterId, RegionConfig};
@@ -67,13 +67,13 @@ fn a_configuration_with_symbols_survives_the_log_encoding() {
 fn retired_scope_writes_its_last_batch_and_keeps_its_tokens() {
     let mut world = World::current(Mode::Approve);
     let (policy, token) = (config(&world).scopes[&warm()].clone(), world.scope().highest);
-    let written = world.workers[&RegionName::from("us-west-2")].end.seq;
+    let written = world.workers[WEST].end.seq;
     apply(&mut world, |config| drop(config.scopes.remove(&warm())));
     assert_eq!(world.holder(), Some("us-east-1".into()), "the last batch is not written yet");
 
     world.advance(Millis::secs(60));
     assert!(!world.machine.scopes().contains_key(&warm()));
-    assert!(world.workers[&RegionName::from("us-west-2")].end.seq > written);
+    assert!(world.workers[WEST].end.seq > written);
     let assigned = assignment(&world, "us-east-1");
     assert!(assigned.retired.contains(&warm()) && !assigned.scopes.contains(&warm()));
 
@@ -101,8 +101,7 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
         policy.primary = "us-west-2".into();
     };
     let early = edits(&world, replace);
-    let refusal = propose_edits(&mut world, "root", early).unwrap_err().to_string();
-    assert!(refusal.contains("region failover us-east-1"), "{refusal}");
+    assert_refused(propose_edits(&mut world, "root", early), "region failover us-east-1");
 
     let moved = world.switchover("us-west-2");
     world.approve("ben", moved).unwrap();
@@ -120,13 +119,14 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
 #[test]
 fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
     let mut world = World::current(Mode::Approve);
-    let nothing = world.propose_rule("root", Change::Adopt).unwrap_err().to_string();
-    assert!(nothing.contains("no worker reports data from another cluster"), "{nothing}");
+    assert_refused(
+        world.propose_rule("root", Change::Adopt),
+        "no worker reports data from another cluster",
+    );
     let moved = world.switchover("us-west-2");
     world.approve("ben", moved).unwrap();
     world.advance(Millis::secs(60));
-    let (token, written) =
-        (world.scope().highest, world.workers[&RegionName::from("us-west-2")].end.seq);
+    let (token, written) = (world.scope().highest, world.workers[WEST].end.seq);
 
     world.lose_the_cluster();
     let found = Found { id: ClusterId(2), config: world::config(Mode::Approve) };

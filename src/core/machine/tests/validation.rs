@@ -1,22 +1,18 @@
 //! Tests of how the workers' check results affect promotions, diagnoses and the audit log.
 
-use super::world::{World, warm};
-use crate::machine::decide::{MoveRequest, decide};
-use crate::machine::diagnose::is_verified;
-use crate::machine::diagnose::{Class, Diagnosis, diagnose};
+use super::world::{EAST, WEST, World, warm};
+use crate::machine::diagnose::{Class, Diagnosis, diagnose, is_verified};
 use crate::model::checks::{Check, CheckResult, ValidationProgress};
 use crate::model::command::{AuditDataAct, Command, Outcome};
 use crate::model::data_act::DataAct;
 use crate::model::decision::Choice;
+use crate::model::plan::Step;
 use crate::model::promotion::{self, Kind, PromotionId, State};
 use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::Mode;
 use crate::model::severity::Severity;
 use crate::model::users::Actor;
 use crate::types::time::Millis;
-
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
 
 fn scope_report(report: &mut WorkerReport) -> &mut ScopeReport {
     report.scopes.get_mut(&warm()).unwrap()
@@ -71,9 +67,7 @@ fn world_with_report(mode: Mode, region: &str, edit: fn(&mut WorkerReport)) -> W
 }
 
 fn choice(world: &World, kind: Kind) -> Choice {
-    let by = Some("ana".into()).into();
-    let request = MoveRequest { kind, scope: warm(), to: WEST.into(), by, promotion: None };
-    decide(&world.machine, &request).unwrap().choice
+    world.decide(kind, WEST, Some("ana")).choice
 }
 
 fn audited(world: &World, action: &str) -> Vec<String> {
@@ -148,7 +142,7 @@ fn a_promotion_waits_until_the_caches_are_dropped() {
     let id = start_switchover(&mut world);
     world.advance(Millis::secs(10));
     let step = world.machine.promotions()[&id].current_step().map(|record| record.step);
-    assert_eq!(step, Some(crate::model::plan::Step::InvalidateCaches));
+    assert_eq!(step, Some(Step::InvalidateCaches));
     assert_eq!(world.holder(), Some(WEST.into()), "writes do not wait");
     world.worker_report_overrides.insert(EAST.into(), passes);
     world.advance(Millis::secs(3));

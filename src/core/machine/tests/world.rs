@@ -3,33 +3,39 @@
 //! Workers are simple models: they renew, follow their directives at once and keep a chain of empty batches. Every
 //! applied entry is checked against the invariants in `machine.rs`.
 
-use crate::controller::directive::{self, HandOver, Want};
+use crate::controller::directive::{self, Directive, HandOver, Want};
 use crate::controller::steps;
+use crate::machine::decide::{self, MoveRequest};
 use crate::machine::notify::due;
 use crate::machine::{ApplyOutput, Machine};
 use crate::model::command::{
-    Approve, ApproveRules, Command, CommandResult, Entry, Found, Handover, OpenSession, Outcome,
-    ProposeRules, Renew, Report, RequestPromotion,
+    Approve, ApproveRules, Command, CommandResult, EndSession, Entry, Found, Handover,
+    NotificationResult, OpenSession, Outcome, ProposeRules, Release, Renew, Report,
+    RequestPromotion, SetLink,
 };
 use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig};
-use crate::model::decision::Verdict;
+use crate::model::decision::{Decision, Verdict};
 use crate::model::held_leases::HeldLeases;
-use crate::model::notify::{self, Notify};
-use crate::model::promotion::{Kind, PromotionId};
+use crate::model::notify::{self, CallKey, Driver, Notify, Way};
+use crate::model::promotion::{Kind, Promotion, PromotionId};
 use crate::model::reconcile::{End, Fates, ReconcileResult};
 use crate::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
 use crate::model::rules::{Change, RuleId};
-use crate::model::scope::{Mode, PartitionWrites, Role, ScopeId, ScopePolicy, Tier};
+use crate::model::scope::{Epoch, Mode, PartitionWrites, Role, Scope, ScopeId, ScopePolicy, Tier};
 use crate::model::session::{SessionKey, WorkerAddresses};
 use crate::model::users::{Actor, Grant, OperatorId, Person, Role as PersonRole};
 use crate::types::chain::Chain;
 use crate::types::link_stats::Path;
 use crate::types::position::Position;
-use crate::types::region::{RegionName, SHIPPED_ALIASES};
+use crate::types::region::{Link, RegionName, SHIPPED_ALIASES};
 use crate::types::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
 use crate::types::token::Token;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+pub(crate) const EAST: &str = "us-east-1";
+pub(crate) const WEST: &str = "us-west-2";
+pub(crate) const EU: &str = "eu-west-1";
 
 /// 2025-01-01T00:00:00Z.
 const START_WALL_MS: u64 = 1_735_689_600_000;
@@ -41,6 +47,31 @@ const COPY_CHECK_INTERVAL: u64 = 16;
 
 pub(crate) fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
+}
+
+/// Returns the command that requests a promotion of `warm/global`.
+pub(crate) fn promotion_request(kind: Kind, to: &str, reason: Option<&str>) -> Command {
+    let (scope, to, reason) = (warm(), to.into(), reason.map(str::to_owned));
+    Command::RequestPromotion(RequestPromotion { kind, scope, from: None, to, reason, plan: None })
+}
+
+pub(crate) fn approve_command(promotion: PromotionId, reason: Option<&str>) -> Command {
+    Command::Approve(Approve { promotion, reason: reason.map(str::to_owned), certificate: None })
+}
+
+/// Asserts that a command was refused with a message that contains `expected`.
+#[track_caller]
+pub(crate) fn assert_refused(response: CommandResult, expected: &str) {
+    let message = response.unwrap_err().to_string();
+    assert!(message.contains(expected), "{message}");
+}
+
+pub(crate) fn webhook_driver(url: &str) -> Driver {
+    Driver { way: Way::Webhook { url: url.to_owned() }, bearer_file: None, may_refuse: false }
+}
+
+pub(crate) fn command_driver(program: &str) -> Driver {
+    Driver { way: Way::Command { argv: vec![program.to_owned()] }, ..webhook_driver("") }
 }
 
 /// A model of one worker and its sink.
@@ -83,9 +114,9 @@ pub(crate) struct World {
     /// The audit chain up to here has been verified.
     audited: Position,
     /// Regions whose node's reports do not reach the leader. Their workers renew through the third region.
-    pub muted: std::collections::BTreeSet<RegionName>,
+    pub muted: BTreeSet<RegionName>,
     /// Regions whose worker renews and does nothing else.
-    pub hung: std::collections::BTreeSet<RegionName>,
+    pub hung: BTreeSet<RegionName>,
     /// Clock offset of each worker, in milliseconds.
     pub offsets: BTreeMap<RegionName, i64>,
     /// Functions that modify each report of a region's node.
@@ -112,12 +143,11 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
             (RegionName::from(*name), region)
         })
         .collect::<BTreeMap<_, _>>();
-    let approver =
-        Person { grants: vec![Grant { role: PersonRole::Approver, tier: None, region: None }] };
-    let reader =
-        Person { grants: vec![Grant { role: PersonRole::Reader, tier: None, region: None }] };
-    let admin =
-        Person { grants: vec![Grant { role: PersonRole::Admin, tier: None, region: None }] };
+    let user = |id: &str, role| {
+        (OperatorId::from(id), Person { grants: vec![Grant { role, tier: None, region: None }] })
+    };
+    let approvers = ["ana", "ben", "eve"].map(|id| user(id, PersonRole::Approver));
+    let others = [user("guest", PersonRole::Reader), user("root", PersonRole::Admin)];
     let policy = |members: Vec<RegionName>, residency: Option<RegionName>| ScopePolicy {
         primary: members[0].clone(),
         members,
@@ -131,22 +161,10 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
         version: 1,
         name: "test".to_owned(),
         timing: Timing::of(Profile::Wan),
-        people: [
-            ("ana", &approver),
-            ("ben", &approver),
-            ("eve", &approver),
-            ("guest", &reader),
-            ("root", &admin),
-        ]
-        .into_iter()
-        .map(|(id, person)| (OperatorId::from(id), person.clone()))
-        .collect(),
+        people: approvers.into_iter().chain(others).collect(),
         scopes: BTreeMap::from([
             (warm(), policy(SHIPPED_ALIASES.iter().map(|(n, _)| (*n).into()).collect(), None)),
-            (
-                ScopeId::new(Tier::Warm, "eu"),
-                policy(vec!["eu-west-1".into()], Some("eu-west-1".into())),
-            ),
+            (ScopeId::new(Tier::Warm, "eu"), policy(vec![EU.into()], Some(EU.into()))),
         ]),
         limits: Limits::default(),
         notify: Notify::default(),
@@ -233,10 +251,8 @@ impl World {
 
     pub fn approve_rule(&mut self, who: &str, rule: u64) -> CommandResult {
         let rule = RuleId(rule);
-        self.run_as_user(
-            who,
-            Command::ApproveRules(ApproveRules { rule, reason: None, certificate: None }),
-        )
+        let approve = ApproveRules { rule, reason: None, certificate: None };
+        self.run_as_user(who, Command::ApproveRules(approve))
     }
 
     /// Requests a switchover of the world's scope as the user `ana`.
@@ -256,10 +272,62 @@ impl World {
     }
 
     pub fn approve(&mut self, who: &str, promotion: PromotionId) -> CommandResult {
-        self.run_as_user(
-            who,
-            Command::Approve(Approve { promotion, reason: None, certificate: None }),
-        )
+        self.run_as_user(who, approve_command(promotion, None))
+    }
+
+    /// Proposes a user's command without letting the workers or the controller react to it.
+    pub fn propose_as(&mut self, who: &str, command: Command) -> CommandResult {
+        self.propose(Actor::Person(who.into()), command).answer
+    }
+
+    /// Evaluates a move of the world's scope for a user, or for the controller if `by` is `None`.
+    pub fn decide(&self, kind: Kind, to: &str, by: Option<&str>) -> Decision {
+        let request = MoveRequest::new(kind, &self.id, &to.into(), by.map(OperatorId::from).into());
+        decide::decide(&self.machine, &request).unwrap()
+    }
+
+    pub fn set_link(&mut self, region: &str, link: Link) {
+        let command = Command::SetLink(SetLink { region: region.into(), link });
+        self.propose(Actor::Controller, command).answer.unwrap();
+    }
+
+    /// Records the result of a notification's first delivery attempt.
+    pub fn record_delivery(&mut self, call: CallKey, failed: Option<&str>) {
+        let result = NotificationResult::new(call, 1, failed);
+        self.propose(Actor::Controller, Command::NotificationResult(result)).answer.unwrap();
+    }
+
+    /// Releases the lease of the holder in the east, which asks to keep the scope for its return.
+    pub fn release_lease(&mut self, keep_for: Millis) -> SessionKey {
+        let lease = self.scope().lease.clone().unwrap();
+        let (session, token) = (lease.holder.clone(), lease.token);
+        let (end, keep_for) = (self.workers[EAST].end, Some(keep_for));
+        let actor = Actor::Worker(session.worker.to_string());
+        let release = Release { session, scope: warm(), token, end, keep_for };
+        self.propose(actor, Command::Release(release)).answer.unwrap();
+        lease.holder
+    }
+
+    pub fn end_session(&mut self, session: SessionKey) {
+        let actor = Actor::Worker(session.worker.to_string());
+        self.propose(actor, Command::EndSession(EndSession { session })).answer.unwrap();
+    }
+
+    /// Loses the holder's region, and waits until the controller requests a failover.
+    pub fn lose_holder_region(&mut self) -> PromotionId {
+        let (holder, before) = (self.holder().unwrap(), self.machine.promotions().len());
+        self.lost.insert(holder, self.now);
+        for _ in 0..400 {
+            self.advance(Millis::secs(1));
+            if self.machine.promotions().len() > before {
+                return self.last_promotion().id;
+            }
+        }
+        panic!("the controller requested no failover");
+    }
+
+    pub fn last_promotion(&self) -> &Promotion {
+        self.machine.promotions().values().next_back().unwrap()
     }
 
     /// Returns the index of the last applied entry.
@@ -274,13 +342,8 @@ impl World {
     /// Applies one entry, and checks the invariants that every entry must preserve.
     pub fn propose(&mut self, actor: Actor, command: Command) -> ApplyOutput {
         self.index += 1;
-        let entry = Entry {
-            stamp: Stamp { log: self.now, wall: self.wall() },
-            actor,
-            via: None,
-            request: None,
-            command,
-        };
+        let stamp = Stamp { log: self.now, wall: self.wall() };
+        let entry = Entry { stamp, actor, via: None, request: None, command };
         // Most entries are routine, and copying the whole state is the slowest part of these tests.
         let routine =
             matches!(entry.command, Command::Tick | Command::Renew(_) | Command::Report(_));
@@ -421,11 +484,8 @@ impl World {
             worker.boot += 1;
             let session =
                 SessionKey { worker: format!("w-{}", worker.name).into(), boot: worker.boot };
-            let open = OpenSession {
-                session,
-                region: worker.region.clone(),
-                addresses: WorkerAddresses::default(),
-            };
+            let (region, addresses) = (worker.region.clone(), WorkerAddresses::default());
+            let open = OpenSession { session, region, addresses };
             let actor = Actor::Worker(open.session.worker.to_string());
             if let Ok(Outcome::Renewed(opened)) =
                 self.propose(actor, Command::OpenSession(open)).answer
@@ -484,7 +544,7 @@ impl World {
                 worker.first_visible = None;
                 worker.highest = worker.highest.max(token);
                 if let Some(token) = leases.relinquish(&self.id) {
-                    let release = crate::model::command::Release {
+                    let release = Release {
                         session: leases.session().clone(),
                         scope: self.id.clone(),
                         token,
@@ -495,11 +555,7 @@ impl World {
                     let _ = self.propose(actor, Command::Release(release));
                 }
                 if let Some(source) = upstream.and_then(|up| self.source(worker, &up)) {
-                    worker.follow(
-                        source,
-                        token,
-                        self.machine.scopes()[&self.id].history.as_slice(),
-                    );
+                    worker.follow(source, token, &self.scope().history);
                 }
             }
             Want::Drain { .. } => {
@@ -549,7 +605,7 @@ impl World {
                 && !link(via, upstream)
                 && self.reachable(via)
         });
-        (direct || relayed).then(|| up.copy())
+        (direct || relayed).then(|| up.clone())
     }
 
     fn worker_report(&self, worker: &Worker) -> WorkerReport {
@@ -622,7 +678,7 @@ impl World {
     }
 
     /// Returns the scope that the workers keep.
-    pub fn scope(&self) -> &crate::model::scope::Scope {
+    pub fn scope(&self) -> &Scope {
         &self.machine.scopes()[&self.id]
     }
 
@@ -631,12 +687,8 @@ impl World {
         self.machine.live_lease(&self.id).map(|_| self.scope().assigned.clone())
     }
 
-    pub fn run_as_user(
-        &mut self,
-        person: &str,
-        command: Command,
-    ) -> crate::model::command::CommandResult {
-        let answer = self.propose(Actor::Person(person.into()), command).answer;
+    pub fn run_as_user(&mut self, person: &str, command: Command) -> CommandResult {
+        let answer = self.propose_as(person, command);
         self.run_round();
         answer
     }
@@ -670,17 +722,6 @@ impl Worker {
         self.role = Role::Replica;
         self.highest = self.highest.max(token);
         self.sealed = Some(Sealed { token, end: self.end });
-    }
-
-    fn copy(&self) -> Self {
-        Self {
-            leases: None,
-            merge_result: None,
-            chain: self.chain.clone(),
-            name: self.name.clone(),
-            region: self.region.clone(),
-            ..*self
-        }
     }
 
     /// Restarts the worker. Its data is kept, and its session is lost.
@@ -728,7 +769,7 @@ impl Worker {
     }
 
     /// Truncates the records beyond the next epoch's start, and then copies the source's records.
-    fn follow(&mut self, source: Worker, token: Token, history: &[crate::model::scope::Epoch]) {
+    fn follow(&mut self, source: Worker, token: Token, history: &[Epoch]) {
         let next = history.iter().find(|epoch| epoch.token > self.token);
         if let Some(cut) = next.map(|epoch| epoch.start).filter(|start| self.end.seq > start.seq) {
             self.chain.retain(|seq, _| *seq <= cut.seq);
@@ -741,48 +782,43 @@ impl Worker {
 }
 
 /// Returns the directives of every known session.
-fn all_directives(machine: &Machine) -> Vec<Vec<crate::controller::directive::Directive>> {
-    machine
-        .sessions()
-        .keys()
-        .map(|key| crate::controller::directive::for_session(machine, key))
-        .collect()
+fn all_directives(machine: &Machine) -> Vec<Vec<Directive>> {
+    machine.sessions().keys().map(|key| directive::for_session(machine, key)).collect()
 }
 
 impl Machine {
     /// Removes a record, as a store would.
     fn forget_record(&mut self, key: &crate::model::record::RecordKey) {
-        use crate::model::record::RecordKey as Key;
         match key {
-            Key::Clock | Key::AuditHead => {}
-            Key::Cluster => self.cluster = None,
-            Key::Region(name) => drop(self.regions.remove(name)),
-            Key::Session(key) => {
+            RecordKey::Clock | RecordKey::AuditHead => {}
+            RecordKey::Cluster => self.cluster = None,
+            RecordKey::Region(name) => drop(self.regions.remove(name)),
+            RecordKey::Session(key) => {
                 if let Some(session) = self.sessions.remove(key) {
                     self.index.ended(&session);
                 }
             }
-            Key::Scope(id) => {
+            RecordKey::Scope(id) => {
                 if let Some(scope) = self.scopes.remove(id) {
                     let holder = scope.lease.map(|lease| lease.holder);
                     self.index.update_holder(id, holder.as_ref(), None);
                 }
             }
-            Key::Promotion(id) => drop(self.promotions.remove(id)),
-            Key::Request(key) => drop(self.requests.remove(key)),
-            Key::Review(id) => drop(self.reviews.remove(id)),
-            Key::Audit(seq) => drop(self.audit.remove(seq)),
-            Key::Rule(id) => drop(self.rules.remove(id)),
-            Key::Retired(id) => drop(self.retired.remove(id)),
-            Key::Incident(subject) => drop(self.incidents.remove(subject)),
-            Key::Restored => self.restored = None,
-            Key::Preference => self.preference.clear(),
-            Key::Receipt(call) => drop(self.receipts.remove(call)),
-            Key::Drain(region) => drop(self.drains.remove(region)),
-            Key::Glass(id) => drop(self.unreviewed_break_glass.remove(id)),
-            Key::Scheduled(id) => drop(self.schedule.remove(id)),
-            Key::Reconciliation(id) => drop(self.reconciliations.remove(id)),
-            Key::AuditMarks => self.audit_marks.clear(),
+            RecordKey::Promotion(id) => drop(self.promotions.remove(id)),
+            RecordKey::Request(key) => drop(self.requests.remove(key)),
+            RecordKey::Review(id) => drop(self.reviews.remove(id)),
+            RecordKey::Audit(seq) => drop(self.audit.remove(seq)),
+            RecordKey::Rule(id) => drop(self.rules.remove(id)),
+            RecordKey::Retired(id) => drop(self.retired.remove(id)),
+            RecordKey::Incident(subject) => drop(self.incidents.remove(subject)),
+            RecordKey::Restored => self.restored = None,
+            RecordKey::Preference => self.preference.clear(),
+            RecordKey::Receipt(call) => drop(self.receipts.remove(call)),
+            RecordKey::Drain(region) => drop(self.drains.remove(region)),
+            RecordKey::Glass(id) => drop(self.unreviewed_break_glass.remove(id)),
+            RecordKey::Scheduled(id) => drop(self.schedule.remove(id)),
+            RecordKey::Reconciliation(id) => drop(self.reconciliations.remove(id)),
+            RecordKey::AuditMarks => self.audit_marks.clear(),
         }
     }
 }

@@ -1,10 +1,9 @@
 //! Tests that clients are redirected to a new primary only once it writes, and never back to an old one.
 
 use super::calls;
-use crate::machine::tests::world::{World, warm};
+use crate::machine::tests::world::{EAST, WEST, World, command_driver, warm};
 use crate::model::command::{Command, NotificationResult};
-use crate::model::notify::Lead;
-use crate::model::notify::{Driver, Event, Way};
+use crate::model::notify::{Event, Lead};
 use crate::model::plan::Step;
 use crate::model::promotion::{self, PromotionId, State, StepState};
 use crate::model::scope::Mode;
@@ -12,16 +11,11 @@ use crate::model::users::Actor;
 use crate::types::name::Name;
 use crate::types::time::Millis;
 
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
-
 /// Returns a world with two traffic drivers, in which all replicas are caught up.
 fn world() -> World {
     let mut world = World::current(Mode::Approve);
     let cluster = world.machine.cluster.as_mut().unwrap();
-    let way = || Way::Command { argv: vec!["/bin/lead".to_owned()] };
-    let driver =
-        |name| (Name::new(name), Driver { way: way(), bearer_file: None, may_refuse: false });
+    let driver = |name| (Name::new(name), command_driver("/bin/lead"));
     cluster.config.traffic = ["balancer", "dns"].map(driver).into();
     world
 }
@@ -35,8 +29,7 @@ fn due(world: &World) -> Vec<(String, Lead)> {
 fn respond_to_calls(world: &mut World, driver: &str, failed: Option<&str>) {
     let all: Vec<_> = calls(&world.machine).filter(|call| *call.driver == *driver).collect();
     for call in all {
-        let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
-        world.propose(Actor::Controller, result).answer.unwrap();
+        world.record_delivery(call.key(), failed);
     }
 }
 
@@ -47,8 +40,7 @@ fn switchover(world: &mut World) -> PromotionId {
 }
 
 fn redirect_state(world: &World, id: PromotionId) -> StepState {
-    let steps = &world.machine.promotions()[&id].steps;
-    steps.iter().find(|record| record.step == Step::Redirect).unwrap().state.clone()
+    world.machine.promotions()[&id].step(Step::Redirect).unwrap().state.clone()
 }
 
 #[test]
@@ -74,11 +66,8 @@ fn promotion_waits_until_each_driver_has_redirected() {
     assert_eq!((due(&world).len(), redirect_state(&world, id)), (1, StepState::Started));
     respond_to_calls(&mut world, "dns", None);
     world.advance(Millis::secs(20));
-    assert!(
-        matches!(redirect_state(&world, id), StepState::Done { .. }),
-        "{:?}",
-        redirect_state(&world, id)
-    );
+    let state = redirect_state(&world, id);
+    assert!(matches!(state, StepState::Done { .. }), "{state:?}");
     assert_eq!(world.machine.promotions()[&id].state, State::Ended(promotion::Outcome::Done));
 }
 
@@ -165,9 +154,7 @@ fn driver_refusal_ends_the_promotion_and_is_audited() {
     respond_to_preflight(&mut world, Some("a sale is on"), true);
     assert_eq!(calls(&world.machine).count(), 0, "a refusal is not retried");
     world.advance(Millis::secs(2));
-    let promotion::Outcome::RolledBack { why } = ended(&world, id) else {
-        panic!("the promotion was not rolled back")
-    };
+    let why = rollback_reason(&world, id);
     assert!(why.contains("balancer refuses: a sale is on"), "{why}");
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), EAST);
     let audited = world.machine.audit().values().find(|entry| entry.action == "ask").unwrap();
@@ -179,9 +166,7 @@ fn unresponsive_driver_blocks_a_switchover_but_not_a_failover() {
     let mut world = world_with_veto();
     let id = switchover(&mut world);
     world.advance(Millis::secs(15));
-    let promotion::Outcome::RolledBack { why } = ended(&world, id) else {
-        panic!("the promotion was not rolled back")
-    };
+    let why = rollback_reason(&world, id);
     assert!(why.contains("balancer did not say whether it may go"), "{why}");
     world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
@@ -193,9 +178,9 @@ fn unresponsive_driver_blocks_a_switchover_but_not_a_failover() {
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), WEST);
 }
 
-fn ended(world: &World, id: PromotionId) -> promotion::Outcome {
+fn rollback_reason(world: &World, id: PromotionId) -> String {
     match &world.machine.promotions()[&id].state {
-        State::Ended(outcome) => outcome.clone(),
+        State::Ended(promotion::Outcome::RolledBack { why }) => why.clone(),
         other => panic!("{id} is {other:?}"),
     }
 }

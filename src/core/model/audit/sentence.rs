@@ -6,6 +6,7 @@
 use crate::model::decision::Decision;
 use crate::model::promotion::{Kind, Promotion};
 use crate::model::scope::ScopeId;
+use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -81,10 +82,10 @@ impl fmt::Display for RequestSummary {
 }
 
 impl FromStr for RequestSummary {
-    type Err = String;
+    type Err = ParseError;
 
     /// Parses from both ends inwards, because the reason in the middle is arbitrary user text.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let parts = || {
             let (what, rest) = text.split_once(": ")?;
             let mut words = what.split(' ');
@@ -109,7 +110,7 @@ impl FromStr for RequestSummary {
                 missing: missing.parse().ok()?,
             })
         };
-        parts().ok_or_else(|| format!("'{text}' is not what the entry of a request says"))
+        parts().ok_or_else(|| ParseError::malformed(text, "what the entry of a request says"))
     }
 }
 

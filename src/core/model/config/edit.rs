@@ -6,21 +6,20 @@
 
 use super::market::{Listing, SymbolMaps};
 use super::{ClusterConfig, Limits, RegionConfig};
-use crate::model::notify::OnSilence;
-use crate::model::notify::{Driver, Notify, Way};
+use crate::model::notify::{Driver, Notify, OnSilence, Way};
 use crate::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy};
 use crate::model::users::{Grant, OperatorId, Person};
-use crate::types::feature::APPLICATIONS_SINCE;
-use crate::types::feature::BACKUP_ROLE_SINCE;
-use crate::types::feature::LIVENESS_SINCE;
-use crate::types::feature::MARKET_SINCE;
-use crate::types::feature::RETENTION_SINCE;
+use crate::types::feature::{
+    APPLICATIONS_SINCE, BACKUP_ROLE_SINCE, LIVENESS_SINCE, MARKET_SINCE, RETENTION_SINCE,
+};
 use crate::types::name::Name;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::mem::swap;
 
 /// The placeholder for an absent or empty value in an edit's description.
 const EMPTY_PLACEHOLDER: &str = "–";
@@ -213,38 +212,43 @@ pub enum Edit {
     },
 }
 
+/// The reason why an edit does not fit the configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EditError {
+    /// The setting at this path does not have the old value that the edit expects.
+    #[error("{0} is not what it was")]
+    Outdated(String),
+    #[error("scopes.{0}.members: its data may not leave {1}")]
+    LeavesResidency(ScopeId, RegionName),
+    #[error("scopes.{0} is there, and a scope is not taken away")]
+    ScopeExists(ScopeId),
+    #[error("scopes.{0}.members names {1}, which is no region")]
+    UnknownMember(ScopeId, RegionName),
+    #[error("scopes.{0} is at home in {1}, which is not among its members")]
+    HomeNotMember(ScopeId, RegionName),
+}
+
 impl Edit {
     /// Returns the edit that reverts this edit.
-    pub fn inverse(self) -> Self {
+    pub fn inverse(mut self) -> Self {
         match self {
-            Self::Person { id, was, becomes } => Self::Person { id, was: becomes, becomes: was },
-            Self::Scope { id, was, becomes } => Self::Scope { id, was: becomes, becomes: was },
-            Self::Limits { was, becomes } => Self::Limits { was: becomes, becomes: was },
-            Self::Notify { was, becomes } => Self::Notify { was: becomes, becomes: was },
-            Self::Traffic { was, becomes } => Self::Traffic { was: becomes, becomes: was },
-            Self::Aliases { region, was, becomes } => {
-                Self::Aliases { region, was: becomes, becomes: was }
-            }
-            Self::NewScope { id, policy } => Self::RetireScope { id, policy },
-            Self::RetireScope { id, policy } => Self::NewScope { id, policy },
-            Self::Listing { id, was, becomes } => Self::Listing { id, was: becomes, becomes: was },
-            Self::SymbolMaps { was, becomes } => Self::SymbolMaps { was: becomes, becomes: was },
-            Self::Region { name, was, becomes } => {
-                Self::Region { name, was: becomes, becomes: was }
-            }
-            Self::Placement { id, was, becomes } => {
-                Self::Placement { id, was: becomes, becomes: was }
-            }
-            Self::Services { id, was, becomes } => {
-                Self::Services { id, was: becomes, becomes: was }
-            }
-            Self::Detection { id, was, becomes } => {
-                Self::Detection { id, was: becomes, becomes: was }
-            }
-            Self::Retention { id, was, becomes } => {
-                Self::Retention { id, was: becomes, becomes: was }
-            }
+            Self::NewScope { id, policy } => return Self::RetireScope { id, policy },
+            Self::RetireScope { id, policy } => return Self::NewScope { id, policy },
+            Self::Person { ref mut was, ref mut becomes, .. } => swap(was, becomes),
+            Self::Scope { ref mut was, ref mut becomes, .. } => swap(was, becomes),
+            Self::Limits { ref mut was, ref mut becomes } => swap(was, becomes),
+            Self::Notify { ref mut was, ref mut becomes } => swap(was, becomes),
+            Self::Traffic { ref mut was, ref mut becomes } => swap(was, becomes),
+            Self::Aliases { ref mut was, ref mut becomes, .. } => swap(was, becomes),
+            Self::Listing { ref mut was, ref mut becomes, .. } => swap(was, becomes),
+            Self::SymbolMaps { ref mut was, ref mut becomes } => swap(was, becomes),
+            Self::Region { ref mut was, ref mut becomes, .. } => swap(was, becomes),
+            Self::Placement { ref mut was, ref mut becomes, .. } => swap(was, becomes),
+            Self::Services { ref mut was, ref mut becomes, .. } => swap(was, becomes),
+            Self::Detection { ref mut was, ref mut becomes, .. } => swap(was, becomes),
+            Self::Retention { ref mut was, ref mut becomes, .. } => swap(was, becomes),
         }
+        self
     }
 
     /// Returns the first cluster version that has this edit.
@@ -277,7 +281,7 @@ impl Edit {
     ///
     /// # Errors
     /// Returns a message with the setting's path if the current value differs or the scope's placement is invalid.
-    pub fn apply(&self, config: &mut ClusterConfig) -> Result<(), String> {
+    pub fn apply(&self, config: &mut ClusterConfig) -> Result<(), EditError> {
         let done = match self {
             Self::Person { id, was, becomes } => {
                 compare_and_set_entry(&mut config.people, id, was, becomes)
@@ -322,15 +326,12 @@ impl Edit {
                 if let Some(home) = policy.as_ref().and_then(|it| it.residency.as_ref())
                     && becomes.members.iter().any(|member| member != home)
                 {
-                    return Err(format!("scopes.{id}.members: its data may not leave {home}"));
+                    return Err(EditError::LeavesResidency(id.clone(), home.clone()));
                 }
                 policy.map(|policy| becomes.apply_to(policy)).is_some()
             }
         };
-        match done {
-            true => Ok(()),
-            false => Err(format!("{} is not what it was", self.yaml_path())),
-        }
+        if done { Ok(()) } else { Err(EditError::Outdated(self.yaml_path())) }
     }
 
     /// Returns the path of the edited setting in `cluster.yaml`.
@@ -372,24 +373,18 @@ impl Edit {
             Self::Listing { was, becomes, .. } => {
                 return listing_lines(&self.yaml_path(), was.as_ref(), becomes.as_ref());
             }
-            Self::Services { was, becomes, .. } => {
-                let names = |all: &Option<BTreeSet<String>>| {
-                    all.iter().flatten().cloned().collect::<Vec<_>>()
-                };
-                (single_value(names(was).join(", ")), single_value(names(becomes).join(", ")))
-            }
+            Self::Services { was, becomes, .. } => (
+                single_value(comma_list(was.iter().flatten())),
+                single_value(comma_list(becomes.iter().flatten())),
+            ),
             Self::Retention { was, becomes, .. } => {
                 let span =
                     |span: &Option<Millis>| span.map_or("unlimited".to_owned(), format_duration);
                 let is_shorter = becomes.is_some_and(|new| was.is_none_or(|old| new < old));
                 let effect =
                     if is_shorter { "; older data is removed in every region" } else { "" };
-                return vec![format!(
-                    "{}: {} → {}{effect}",
-                    self.yaml_path(),
-                    span(was),
-                    span(becomes)
-                )];
+                let (path, was, becomes) = (self.yaml_path(), span(was), span(becomes));
+                return vec![format!("{path}: {was} → {becomes}{effect}")];
             }
             Self::Detection { was, becomes, .. } => {
                 let span = |span: &Option<Millis>| {
@@ -422,17 +417,21 @@ impl fmt::Display for Edit {
     }
 }
 
-fn add_scope(config: &mut ClusterConfig, id: &ScopeId, policy: &ScopePolicy) -> Result<(), String> {
+fn add_scope(
+    config: &mut ClusterConfig,
+    id: &ScopeId,
+    policy: &ScopePolicy,
+) -> Result<(), EditError> {
     if config.scopes.contains_key(id) {
-        return Err(format!("scopes.{id} is there, and a scope is not taken away"));
+        return Err(EditError::ScopeExists(id.clone()));
     }
     let unknown = policy.members.iter().find(|member| !config.regions.contains_key(*member));
     if let Some(unknown) = unknown {
-        return Err(format!("scopes.{id}.members names {unknown}, which is no region"));
+        return Err(EditError::UnknownMember(id.clone(), unknown.clone()));
     }
     let home = policy.residency.iter().chain([&policy.primary]);
     if let Some(outside) = home.into_iter().find(|region| !policy.members.contains(region)) {
-        return Err(format!("scopes.{id} is at home in {outside}, which is not among its members"));
+        return Err(EditError::HomeNotMember(id.clone(), outside.clone()));
     }
     config.scopes.insert(id.clone(), policy.clone());
     Ok(())
@@ -477,7 +476,7 @@ fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) 
     {
         for (verb, items) in [("add", &new - &old), ("remove", &old - &new)] {
             if !items.is_empty() {
-                lines.push(format!("{place}.{key}: {verb} {}", Vec::from_iter(items).join(", ")));
+                lines.push(format!("{place}.{key}: {verb} {}", comma_list(items)));
             }
         }
     }
@@ -506,8 +505,8 @@ fn region(region: Option<&RegionConfig>) -> DisplayValues {
 }
 
 fn placement(placement: &Placement) -> DisplayValues {
-    let members: Vec<&str> = placement.members.iter().map(RegionName::as_str).collect();
-    values([("primary", placement.primary.to_string()), ("members", members.join(", "))])
+    let Placement { primary, members } = placement;
+    values([("primary", primary.to_string()), ("members", comma_list(members))])
 }
 
 /// The display text of an edit's values, by configuration key.
@@ -523,17 +522,14 @@ fn person(person: Option<&Person>) -> DisplayValues {
         let region = grant.region.as_ref().map(|region| format!(" to {region}"));
         format!("{}{tier}{}", grant.role, region.unwrap_or_default())
     };
-    let grants =
-        person.map(|person| person.grants.iter().map(grant).collect::<Vec<_>>().join(", "));
+    let grants = person.map(|person| comma_list(person.grants.iter().map(grant)));
     grants.map(single_value).unwrap_or_default()
 }
 
 fn ruling(ruling: &Ruling) -> DisplayValues {
     let silence = |silence: &OnSilence| {
-        let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();
-        let OnSilence { after, people, max_loss_rows, .. } = silence;
-        let kinds = kinds.join(", ");
-        let after = format_duration(*after);
+        let OnSilence { after, kinds, people, max_loss_rows } = silence;
+        let (kinds, after) = (comma_list(kinds), format_duration(*after));
         format!("{kinds} by {people} after {after}, {max_loss_rows} rows lost at most")
     };
     values([
@@ -545,15 +541,9 @@ fn ruling(ruling: &Ruling) -> DisplayValues {
 }
 
 fn policy_values(policy: &ScopePolicy) -> DisplayValues {
-    let members: Vec<String> = policy.members.iter().map(ToString::to_string).collect();
     let residency = policy.residency.as_ref().map(ToString::to_string).unwrap_or_default();
-    let placed = [
-        ("primary", policy.primary.to_string()),
-        ("members", members.join(", ")),
-        ("residency", residency),
-    ];
-    let all = ruling(&Ruling::of(policy)).into_iter().chain(values(placed));
-    all.filter(|(_, value)| !value.is_empty()).collect()
+    let all = ruling(&Ruling::of(policy)).into_iter().chain(placement(&Placement::of(policy)));
+    all.chain(values([("residency", residency)])).filter(|(_, value)| !value.is_empty()).collect()
 }
 
 fn limits(limits: &Limits) -> DisplayValues {
@@ -573,10 +563,10 @@ fn limits(limits: &Limits) -> DisplayValues {
 }
 
 fn notify(notify: &Notify) -> DisplayValues {
-    let levels = notify.ladder.iter().map(|level| {
-        let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
-        format!("{} {}", format_duration(level.after), ring.join(", "))
-    });
+    let levels = notify
+        .ladder
+        .iter()
+        .map(|it| format!("{} {}", format_duration(it.after), comma_list(&it.ring)));
     let ladder = levels.collect::<Vec<_>>().join("; ");
     let drivers = drivers(&notify.drivers).into_iter();
     let drivers = drivers.map(|(name, driver)| (format!("drivers.{name}"), driver));

@@ -5,7 +5,7 @@
 use super::ClusterId;
 use crate::model::scope::ScopeId;
 use crate::types::region::RegionName;
-use crate::types::symbol::Symbol;
+use crate::types::symbol::{Symbol, SymbolError};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,16 +66,25 @@ pub struct Assignment {
     pub market: Market,
 }
 
+/// The reason why an entry of a symbol map is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MapEntryError {
+    #[error(transparent)]
+    Symbol(#[from] SymbolError),
+    #[error("must map a currency to a currency, or a pair to a pair")]
+    MixedKinds,
+}
+
 /// Validates one entry of a symbol map and returns it in canonical spelling.
 ///
 /// # Errors
 /// Fails unless both sides are valid currencies or both are valid pairs.
-pub fn normalize_map_entry(from: &str, to: &str) -> Result<(String, String), String> {
-    let pair = |text: &str| text.parse::<Symbol>().map_err(|error| error.to_string());
-    let currency = |text: &str| Ok::<_, String>(pair(&format!("A/{text}"))?.quote().to_owned());
+pub fn normalize_map_entry(from: &str, to: &str) -> Result<(String, String), MapEntryError> {
+    let pair = |text: &str| text.parse::<Symbol>();
+    let currency = |text: &str| pair(&format!("A/{text}")).map(|it| it.quote().to_owned());
     match (from.contains('/'), to.contains('/')) {
         (true, true) => Ok((pair(from)?.to_string(), pair(to)?.to_string())),
         (false, false) => Ok((currency(from)?, currency(to)?)),
-        _ => Err("must map a currency to a currency, or a pair to a pair".to_owned()),
+        _ => Err(MapEntryError::MixedKinds),
     }
 }

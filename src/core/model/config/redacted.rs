@@ -153,6 +153,14 @@ impl ClusterConfig {
     }
 }
 
+/// The error for a redacted URL that stands for no known URL.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{driver}: {url} refers to no known address; write the full URL")]
+pub struct UnknownAddress {
+    driver: Name,
+    url: String,
+}
+
 /// The sources of the real URLs behind redacted ones.
 pub struct Secrets<'a> {
     /// The current configuration.
@@ -166,16 +174,15 @@ impl Secrets<'_> {
     ///
     /// # Errors
     /// Fails if a redacted URL refers to no known URL.
-    pub fn restore(&self, mut edits: Vec<Edit>) -> Result<Vec<Edit>, String> {
+    pub fn restore(&self, mut edits: Vec<Edit>) -> Result<Vec<Edit>, UnknownAddress> {
         for edit in &mut edits {
             let Some((was, becomes)) = edit.drivers_mut() else { continue };
             for (name, driver) in was.iter_mut().chain(becomes) {
                 let Some(url) = driver.way.url_mut() else { continue };
                 let Some(tag) = redaction_tag(url) else { continue };
                 let known = self.find(name, tag).filter(|known| masked(known, tag) == *url);
-                *url = known.cloned().ok_or_else(|| {
-                    format!("{name}: {url} refers to no known address; write the full URL")
-                })?;
+                let unknown = || UnknownAddress { driver: name.clone(), url: url.clone() };
+                *url = known.cloned().ok_or_else(unknown)?;
             }
         }
         Ok(edits)
@@ -200,8 +207,7 @@ impl Secrets<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::world::config;
-    use crate::model::notify::Way;
+    use crate::machine::tests::world::{config, webhook_driver};
     use crate::model::notify::{EscalationLevel, Notify};
     use crate::model::rules::State;
     use crate::model::scope::Mode;
@@ -209,8 +215,7 @@ mod tests {
     use crate::types::time::{Millis, Stamp};
 
     fn config_with_webhook(url: &str, after: Millis) -> ClusterConfig {
-        let way = Way::Webhook { url: url.to_owned() };
-        let driver = Driver { way, bearer_file: None, may_refuse: false };
+        let driver = webhook_driver(url);
         let ladder = vec![EscalationLevel { after, ring: vec!["pager".into()] }];
         let drivers = BTreeMap::from([(Name::from("pager"), driver)]);
         ClusterConfig { notify: Notify { drivers, ladder }, ..config(Mode::Approve) }
@@ -304,6 +309,6 @@ mod tests {
             .redacted()
             .edits_to(&config_with_webhook("https://other.example/***", Millis::ZERO))
             .unwrap();
-        assert!(secrets.restore(unknown).unwrap_err().contains("write the full URL"));
+        assert!(secrets.restore(unknown).unwrap_err().to_string().contains("write the full URL"));
     }
 }

@@ -2,9 +2,8 @@
 
 use super::edit::Edit;
 use super::{ClusterConfig, Limits};
-use crate::machine::tests::world::{config, warm};
-use crate::model::notify::OnSilence;
-use crate::model::notify::{Driver, EscalationLevel, Notify, Way};
+use crate::machine::tests::world::{command_driver, config, warm};
+use crate::model::notify::{Driver, EscalationLevel, Notify, OnSilence, Way};
 use crate::model::promotion::Kind;
 use crate::model::scope::{Mode, Tier};
 use crate::model::users::{Grant, OperatorId, Person, Role};
@@ -106,11 +105,7 @@ fn name_timing_node_id_and_primary_cannot_be_edited() {
 #[test]
 fn timeline_lists_the_events_after_a_holder_is_lost() {
     let mut config = config(Mode::Approve);
-    let way = Way::Command { argv: vec!["/bin/page".to_owned()] };
-    config
-        .notify
-        .drivers
-        .insert("phone".into(), Driver { way, bearer_file: None, may_refuse: false });
+    config.notify.drivers.insert("phone".into(), command_driver("/bin/page"));
     config.notify.ladder =
         vec![EscalationLevel { after: Millis::mins(5), ring: vec!["phone".into()] }];
     let text = |config: &ClusterConfig, scope: &str| {

@@ -6,6 +6,7 @@
 use super::{ClusterConfig, Limits};
 use crate::model::notify::ISOLATION_CRITICAL_AFTER;
 use crate::model::scope::{Mode, ScopeId};
+use crate::types::text::comma_list;
 use crate::types::time::Millis;
 use serde::Serialize;
 
@@ -43,12 +44,10 @@ impl ClusterConfig {
                 Mode::Observe => {
                     "it counts as lost: the controller reports what it would do".to_owned()
                 }
-                Mode::Approve => {
-                    format!(
-                        "it counts as lost: the controller asks for {} approvals",
-                        policy.people
-                    )
-                }
+                Mode::Approve => format!(
+                    "it counts as lost: the controller asks for {} approvals",
+                    policy.people
+                ),
                 Mode::Auto => "it counts as lost: the controller fails over".to_owned(),
             };
             add_event(detection, "limits.detection", acts);
@@ -57,17 +56,15 @@ impl ClusterConfig {
         }
         if moves && policy.mode == Mode::Approve {
             for level in &self.notify.ladder {
-                let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
-                let what =
-                    format!("{} is notified if the request is still waiting", ring.join(", "));
+                let drivers = comma_list(&level.ring);
+                let what = format!("{drivers} is notified if the request is still waiting");
                 add_event(after_detection(level.after), "notify.ladder", what);
             }
             if let Some(silence) = &policy.on_silence {
-                let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();
                 let what = format!(
                     "{} approvals suffice for {} if at most {} rows are known to be lost",
                     silence.people,
-                    kinds.join(", "),
+                    comma_list(&silence.kinds),
                     silence.max_loss_rows
                 );
                 add_event(after_detection(silence.after), "on_silence", what);
