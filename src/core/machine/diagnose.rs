@@ -9,7 +9,7 @@ mod data;
 mod health;
 mod links;
 mod lost;
-mod troubles;
+mod faults;
 mod workers;
 
 pub use clocks::{
@@ -20,7 +20,7 @@ pub use data::{degraded_holder, is_verified};
 pub use health::health;
 pub use links::node_unreachable;
 pub use lost::{region_lost, region_or_holder_lost};
-pub use troubles::{current_faults, failover_cause, stalled_holder, worst_disk};
+pub use faults::{current_faults, failover_cause, stalled_holder, worst_disk};
 pub use workers::has_renewing_worker;
 
 use crate::machine::Machine;
@@ -309,11 +309,11 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
         }
         _ => false,
     };
-    found.extend(troubles::stalled_workers(machine).into_iter().filter(|it| !is_explained(it)));
+    found.extend(faults::stalled_workers(machine).into_iter().filter(|it| !is_explained(it)));
     found.extend(degraded);
     found.extend(data::failed_checks(machine));
-    found.extend(troubles::region_faults(machine));
-    found.extend(troubles::venue_faults(machine));
+    found.extend(faults::region_faults(machine));
+    found.extend(faults::venue_faults(machine));
     let down = workers::down_workers(machine);
     found.extend(links::link_faults(machine, &lost, &down.keys().copied().collect::<Vec<_>>()));
     found.extend(down.into_values());
