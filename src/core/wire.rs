@@ -181,7 +181,6 @@ impl Problem {
     }
 }
 
-/// Returns the default scope group.
-fn global() -> String {
+fn default_group() -> String {
     "global".to_owned()
 }

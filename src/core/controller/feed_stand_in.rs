@@ -88,9 +88,8 @@ fn members_by_distance<'m>(
 ) -> Vec<&'m RegionRecord> {
     let others = scope.policy.members.iter().filter(|region| **region != scope.assigned);
     let mut others: Vec<_> = others.filter_map(|region| machine.regions().get(region)).collect();
-    let way =
-        |to: &RegionRecord| home.report.data.get(&to.name).map_or(u64::MAX, |way| way.usual_us);
-    others.sort_by_key(|to| (to.name != home.name, way(to)));
+    let usual_rtt_us = |to: &RegionRecord| home.report.data.get(&to.name).map_or(u64::MAX, |path| path.usual_us);
+    others.sort_by_key(|to| (to.name != home.name, usual_rtt_us(to)));
     others
 }
 
@@ -162,12 +161,12 @@ mod tests {
         let mut world = world(Mode::Auto);
         world.report_overrides.insert("us-east-1".into(), |report| {
             set_feed(report, true);
-            report.data.values_mut().for_each(|way| way.usual_us = 10_000);
+            report.data.values_mut().for_each(|path| path.usual_us = 10_000);
         });
         world.report_overrides.insert(HOME.into(), |report| {
             set_feed(report, false);
-            let way = report.data.get_mut("eu-west-1").unwrap();
-            way.usual_us = 140_000;
+            let path = report.data.get_mut("eu-west-1").unwrap();
+            path.usual_us = 140_000;
         });
         world.advance(Millis::secs(28));
         assert_eq!(world.holder(), Some(HOME.into()), "a short silence moves nothing");
@@ -221,11 +220,11 @@ mod tests {
     fn flapping_feed_causes_few_moves() {
         let mut world = world(Mode::Auto);
         for minute in 0..60 {
-            let says = match minute % 2 {
+            let edit = match minute % 2 {
                 0 => |report: &mut RegionReport| set_feed(report, false),
                 _ => |report: &mut RegionReport| set_feed(report, true),
             };
-            world.report_overrides.insert(HOME.into(), says);
+            world.report_overrides.insert(HOME.into(), edit);
             world.advance(Millis::mins(1));
         }
         let count = moves(&world).len();

@@ -39,18 +39,18 @@ impl RefusalLedger {
     pub fn observe(&mut self, at: WallTime, machine: &Machine) {
         let refused = self.current_refusals(machine);
         let (mut over, mut continuing) = (Vec::new(), BTreeMap::new());
-        for (region, (shape, span)) in std::mem::take(&mut self.current) {
+        for (region, (key, span)) in std::mem::take(&mut self.current) {
             match refused.get(&region) {
-                Some((now, ..)) if *now == shape => drop(continuing.insert(region, (shape, span))),
+                Some((now, ..)) if *now == key => drop(continuing.insert(region, (key, span))),
                 _ => over.push(RefusedSpan { until: at, ..span }),
             }
         }
         self.current = continuing;
         over.into_iter().for_each(|span| self.push_finished(span));
-        for (region, (shape, because, decision)) in refused {
+        for (region, (key, because, decision)) in refused {
             let since = self.current.get(&region).map_or(at, |(_, span)| span.since);
             let span = RefusedSpan { since, until: at, because, decision };
-            self.current.insert(region, (shape, span));
+            self.current.insert(region, (key, span));
         }
     }
 

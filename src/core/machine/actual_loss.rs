@@ -63,9 +63,9 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         id: &ScopeId,
-        who: &SessionKey,
+        key: &SessionKey,
     ) {
-        let (Some(session), Some(scope)) = (self.sessions.get(who), self.scopes.get(id)) else {
+        let (Some(session), Some(scope)) = (self.sessions.get(key), self.scopes.get(id)) else {
             return;
         };
         let region = session.region.clone();
@@ -74,8 +74,8 @@ impl Machine {
         if scope.apart.get(&region).is_some_and(|known| *known >= fork.to_seq) {
             return;
         }
-        let told = |review: &Review| review.scope == *id && review.decided.is_none();
-        let told = self.open_reviews().any(told);
+        let is_open_here = |review: &Review| review.scope == *id && review.decided.is_none();
+        let has_review = self.open_reviews().any(is_open_here);
         let what =
             format!("{region} went on without a lease; what it wrote is kept as {}", fork.name);
         self.change_scope(context, id, |scope| {
@@ -83,7 +83,7 @@ impl Machine {
         });
         let detail = format!("{what} ({} rows)", fork.rows);
         self.append_audit(context, "wrote_apart", &id.to_string(), &detail);
-        if !told {
+        if !has_review {
             self.create_review(context, id, what);
         }
     }
@@ -92,7 +92,7 @@ impl Machine {
         let records = forks.iter().map(|fork| fork.to_seq + 1 - fork.from_seq).sum();
         let rows = forks.iter().map(|fork| fork.rows).sum();
         let Some(promotion) = self.promotions.get(&id) else { return };
-        let (told, all_reached) = (promotion.loss.clone(), promotion.unsealed.is_empty());
+        let (estimate, all_reached) = (promotion.loss.clone(), promotion.unsealed.is_empty());
         let scope = promotion.scope.clone();
         self.change_promotion(context, id, |promotion| {
             promotion.measured.lost_records = Some(records);
@@ -106,13 +106,13 @@ impl Machine {
         });
         let kept: Vec<String> = kept.collect();
         let detail = match kept.is_empty() {
-            true => format!("nothing was lost; told before: {told}"),
+            true => format!("nothing was lost; told before: {estimate}"),
             false => {
                 let kept = kept.join(", ");
                 let what =
                     format!("{rows} rows in {records} records are no part of it and kept: {kept}");
                 let review = self.create_review(context, &scope, format!("{id}: {what}"));
-                format!("{what}; review {review}; told before: {told}")
+                format!("{what}; review {review}; told before: {estimate}")
             }
         };
         self.append_audit(context, "settled", &id.to_string(), &detail);
@@ -208,8 +208,8 @@ mod tests {
         world.worker_report_overrides.insert(EAST.into(), |report| add_isolation_fork(report, 7));
         world.advance(Millis::secs(30));
         assert_eq!(open(&world), 1, "a second isolation opens a new review");
-        let told = world.machine.audit().values().filter(|entry| entry.action == "wrote_apart");
-        assert_eq!(told.count(), 2);
+        let entries = world.machine.audit().values().filter(|entry| entry.action == "wrote_apart");
+        assert_eq!(entries.count(), 2);
     }
 
     #[test]

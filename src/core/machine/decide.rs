@@ -175,12 +175,12 @@ fn required_changes(
     let people = |missing| (missing > 0).then_some(Change::MorePeople { missing });
     if decision.choice == Choice::Refuse && request.promotion.is_none() {
         let others = Kind::ALL.into_iter().filter(|kind| *kind != request.kind);
-        let open = others
+        let allowed = others
             .map(|kind| {
                 evaluate_predicates(machine, scope, &MoveRequest { kind, ..request.clone() })
             })
             .find(|other| other.choice != Choice::Refuse);
-        if let Some(other) = open {
+        if let Some(other) = allowed {
             let ask_for = Change::AskFor { kind: other.kind };
             return [ask_for].into_iter().chain(people(other.people.1)).collect();
         }

@@ -100,7 +100,7 @@ impl Index {
     }
 
     /// Removes a session that was barred or deleted.
-    pub fn ended(&mut self, session: &Session) {
+    pub fn remove_session(&mut self, session: &Session) {
         if let Some(sink_sessions) = self.session_pool(&session.key).get_mut(&session.region) {
             sink_sessions.remove(&session_sort_key(session));
         }
@@ -244,7 +244,7 @@ impl Machine {
         region: &RegionName,
         scope: &Scope,
     ) -> impl Iterator<Item = &'m Session> {
-        let (places, share) = match scope.id.is_application() {
+        let (pool, is_shared) = match scope.id.is_application() {
             true => (self.index.candidates.get(&scope.id).and_then(|it| it.get(region)), true),
             // Before cluster version 3, the newest session keeps all scopes of its region.
             false => (
@@ -252,14 +252,14 @@ impl Machine {
                 self.has_cluster_version(SEVERAL_WORKERS_SINCE) && self.has_several_workers(region),
             ),
         };
-        let there = |key| self.live_session(key).filter(|session| session.region == *region);
+        let live_in_region = |key| self.live_session(key).filter(|session| session.region == *region);
         let holder = scope.lease.iter().map(|lease| &lease.holder);
         let candidate = scope.reservation.iter().map(|reservation| &reservation.candidate);
-        let first = holder.chain(candidate).filter(|_| share).find_map(there);
-        let newest = places.into_iter().flatten().rev();
+        let first = holder.chain(candidate).filter(|_| is_shared).find_map(live_in_region);
+        let newest = pool.into_iter().flatten().rev();
         let newest = newest.filter_map(|(_, _, key)| self.live_session(key));
         let others = newest.filter(move |session| first.is_none_or(|it| it.key != session.key));
-        let keeps = move |it: &&Session| !share || it.report.scopes.contains_key(&scope.id);
+        let keeps = move |it: &&Session| !is_shared || it.report.scopes.contains_key(&scope.id);
         first.into_iter().chain(others).filter(keeps)
     }
 
@@ -343,7 +343,7 @@ impl Machine {
     /// Drops a session that has ended, when the state is rebuilt for a replay.
     pub fn unload_session(&mut self, key: &SessionKey) {
         if let Some(session) = self.sessions.remove(key) {
-            self.index.ended(&session);
+            self.index.remove_session(&session);
             self.index.mark_loaded();
         }
     }
@@ -362,8 +362,8 @@ impl Machine {
             // Keep the promotions that brought each scope to its current region.
             let Some(region) = scope.epoch().map(|epoch| &epoch.region) else { continue };
             let stay = scope.history.iter().rev().take_while(|epoch| epoch.region == *region);
-            let came = stay.filter_map(|epoch| self.promotions.get(&epoch.promotion?));
-            promotions.extend(came.map(|p| (p.id, p.clone())));
+            let arrivals = stay.filter_map(|epoch| self.promotions.get(&epoch.promotion?));
+            promotions.extend(arrivals.map(|p| (p.id, p.clone())));
         }
         // Keep the last rule change, because the next id is derived from it.
         let last = self.rules.last_key_value().map(|(id, _)| *id);
@@ -424,7 +424,7 @@ impl Machine {
 
     pub(super) fn index_session(&mut self, before: Option<&Session>, after: &Session) {
         if let Some(before) = before {
-            self.index.ended(before);
+            self.index.remove_session(before);
         }
         if !after.barred {
             self.index.add_session(after);

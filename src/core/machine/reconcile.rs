@@ -36,13 +36,13 @@ impl Machine {
     pub(super) fn reconcile(
         &mut self,
         context: &mut ApplyContext,
-        ask: &Reconcile,
+        request: &Reconcile,
     ) -> CommandResult {
         let by = context.require_user(Role::Approver)?;
-        let scope = self.scope(&ask.scope)?;
-        self.require_scope_role(&by, Role::Approver, &ask.scope)?;
-        let what = format!("reconciling {}", ask.scope);
-        if ask.reason.trim().is_empty() {
+        let scope = self.scope(&request.scope)?;
+        self.require_scope_role(&by, Role::Approver, &request.scope)?;
+        let what = format!("reconciling {}", request.scope);
+        if request.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what });
         }
         let refuse = |why: String| Err(invalid(what.clone(), why));
@@ -51,13 +51,13 @@ impl Machine {
             return refuse("nothing was cut off".to_owned());
         }
         let kept = digest(&forks);
-        if kept != ask.forks {
-            let (looked, kept) = (ask.forks.short(), kept.short());
+        if kept != request.forks {
+            let (inspected, kept) = (request.forks.short(), kept.short());
             return refuse(format!(
-                "the forks are {kept} now, and {looked} was looked at: look again"
+                "the forks are {kept} now, and {inspected} was looked at: look again"
             ));
         }
-        let before = self.reconciliations.get(&ask.scope).filter(|known| known.ended.is_none());
+        let before = self.reconciliations.get(&request.scope).filter(|known| known.ended.is_none());
         if let Some(open) =
             before.filter(|open| context.now().since(open.at.log) < MERGE_ORDER_TIMEOUT)
         {
@@ -66,18 +66,18 @@ impl Machine {
                 open.by, open.at.wall
             ));
         }
-        let detail = format!("forks {}: {}", kept.short(), ask.reason);
-        self.append_audit(context, "reconcile", &ask.scope.to_string(), &detail);
+        let detail = format!("forks {}: {}", kept.short(), request.reason);
+        self.append_audit(context, "reconcile", &request.scope.to_string(), &detail);
         let known = Reconciliation {
-            scope: ask.scope.clone(),
+            scope: request.scope.clone(),
             order: Order { id: context.index, forks: kept },
             by,
-            reason: ask.reason.clone(),
+            reason: request.reason.clone(),
             at: context.at,
             ended: None,
         };
         self.store_reconciliation(context, known);
-        self.change_scope(context, &ask.scope, |_| {}); // The holder's directive must include the order.
+        self.change_scope(context, &request.scope, |_| {}); // The holder's directive must include the order.
         Ok(Outcome::Done)
     }
 

@@ -203,9 +203,9 @@ impl Machine {
         }
         if self.has_cluster_version(SUPERSEDING_SINCE) {
             let waiting = self.rules.values().filter(|rule| rule.is_open());
-            let dead = waiting
+            let inapplicable = waiting
                 .filter_map(|rule| Some((rule.id, self.outcome_if_inapplicable(context, rule)?)));
-            for (id, outcome) in dead.collect::<Vec<_>>() {
+            for (id, outcome) in inapplicable.collect::<Vec<_>>() {
                 self.end_rule(context, id, outcome);
             }
         }

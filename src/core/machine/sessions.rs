@@ -67,7 +67,7 @@ impl Machine {
         for key in siblings {
             if let Some(session) = self.sessions.get_mut(&key) {
                 session.barred = true; // Its leases stay until they expire.
-                self.index.ended(session);
+                self.index.remove_session(session);
                 context.touch(RecordKey::Session(key));
             }
         }
@@ -304,7 +304,7 @@ impl Machine {
 
     pub(super) fn remove_session(&mut self, context: &mut ApplyContext, key: &SessionKey) {
         if let Some(session) = self.sessions.remove(key) {
-            self.index.ended(&session);
+            self.index.remove_session(&session);
             context.touch(RecordKey::Session(key.clone()));
         }
     }

@@ -154,6 +154,6 @@ pub fn driver_refusal(machine: &Machine, promotion: &Promotion) -> Option<String
 /// Returns whether a notice still names a scope's current primary, so that its receipts must be kept.
 pub(crate) fn is_current(machine: &Machine, notice: &NoticeKey) -> bool {
     let scope = notice.subject.parse().ok().and_then(|id: ScopeId| machine.scopes().get(&id));
-    let came = scope.and_then(arrival_epoch).map(|(epoch, _)| epoch.at.log);
-    notice.event == Event::Leads && came == Some(notice.at)
+    let arrived_at = scope.and_then(arrival_epoch).map(|(epoch, _)| epoch.at.log);
+    notice.event == Event::Leads && arrived_at == Some(notice.at)
 }

@@ -45,10 +45,10 @@ impl Machine {
         self.update_quarantine(context, &report.region);
         let troubles = diagnose::current_faults(self, &report.region);
         if let Some(record) = self.regions.get_mut(&report.region) {
-            record.troubles.retain(|trouble, _| troubles.contains(trouble));
-            for trouble in troubles {
-                let reported_since = record.report.fault_start(&trouble, now);
-                let since = record.troubles.entry(trouble).or_insert(reported_since);
+            record.troubles.retain(|fault, _| troubles.contains(fault));
+            for fault in troubles {
+                let reported_since = record.report.fault_start(&fault, now);
+                let since = record.troubles.entry(fault).or_insert(reported_since);
                 *since = reported_since.min(*since);
             }
         }
@@ -318,8 +318,8 @@ impl Machine {
         }
         self.live_lease(&promotion.scope)?;
         let decision = decide::decide(self, &decide::MoveRequest::of(promotion)).ok()?;
-        let back = |p: &&Predicate| p.name == PredicateName::Primary && p.verdict == Verdict::No;
-        let primary = decision.predicates.iter().find(back)?;
+        let is_holder_back = |p: &&Predicate| p.name == PredicateName::Primary && p.verdict == Verdict::No;
+        let primary = decision.predicates.iter().find(is_holder_back)?;
         Some(Difference {
             field: PredicateName::Primary.to_string(),
             bound: "gone".to_owned(),

@@ -28,7 +28,7 @@ impl Offset {
 }
 
 /// The number of recent samples from which the best is chosen.
-const SAMPLES: usize = 8;
+const RECENT_SAMPLES: usize = 8;
 
 /// The most recent offset samples of one remote clock.
 #[derive(Clone, Debug, Default)]
@@ -37,10 +37,10 @@ pub struct OffsetFilter(Vec<Offset>);
 impl OffsetFilter {
     /// Adds a sample. The remote wall clock read `theirs` between `sent_at` and `received_at` on the local wall clock,
     /// all in milliseconds. `rtt_us` is the round-trip time.
-    pub fn add_sample(&mut self, theirs: u64, (sent_at, received_at): (u64, u64), rtt_us: u64) {
+    pub fn add_sample(&mut self, remote_ms: u64, (sent_at, received_at): (u64, u64), rtt_us: u64) {
         let half_way = i128::from(sent_at) + (i128::from(received_at) - i128::from(sent_at)) / 2;
-        let ms = i64::try_from(i128::from(theirs) - half_way).unwrap_or(i64::MAX);
-        if self.0.len() == SAMPLES {
+        let ms = i64::try_from(i128::from(remote_ms) - half_way).unwrap_or(i64::MAX);
+        if self.0.len() == RECENT_SAMPLES {
             self.0.remove(0);
         }
         self.0.push(Offset { ms, within_ms: rtt_us.div_ceil(2000) });
@@ -80,12 +80,12 @@ mod tests {
     proptest! {
         /// For any one-way delays, the true offset lies within the reported uncertainty.
         #[test]
-        fn true_offset_is_within_the_uncertainty(truth in -100_000i64..100_000, ways in prop::collection::vec((0u64..900, 0u64..900), 1..30)) {
+        fn true_offset_is_within_the_uncertainty(truth in -100_000i64..100_000, delays in prop::collection::vec((0u64..900, 0u64..900), 1..30)) {
             let mut filter = OffsetFilter::default();
             let mut now = 1_000_000_u64;
-            for (there, back) in ways {
-                let theirs = (now + there).checked_add_signed(truth).unwrap_or(0);
-                filter.add_sample(theirs, (now, now + there + back), (there + back) * 1000);
+            for (there, back) in delays {
+                let remote_ms = (now + there).checked_add_signed(truth).unwrap_or(0);
+                filter.add_sample(remote_ms, (now, now + there + back), (there + back) * 1000);
                 now += 1000;
                 let best = filter.best().unwrap();
                 prop_assert!(best.ms.abs_diff(truth) <= best.within_ms + 1, "{best:?} {truth}");

@@ -210,7 +210,7 @@ impl PathMonitor {
     }
 
     fn minute(&mut self, now: Millis) -> &mut MinuteStats {
-        let number = number(now);
+        let number = minute_number(now);
         let minute = &mut self.minutes[number as usize % WINDOW_MINUTES];
         if minute.number != number {
             *minute = MinuteStats { number, ..MinuteStats::default() };
@@ -221,12 +221,12 @@ impl PathMonitor {
 
 impl MinuteStats {
     fn is_in_window(&self, now: Millis) -> bool {
-        let oldest = number(now).saturating_sub(WINDOW_MINUTES as u64 - 1).max(1);
+        let oldest = minute_number(now).saturating_sub(WINDOW_MINUTES as u64 - 1).max(1);
         self.number >= oldest
     }
 }
 
-fn number(now: Millis) -> u64 {
+fn minute_number(now: Millis) -> u64 {
     1 + now.0 / Millis::mins(1).0
 }
 
@@ -304,18 +304,18 @@ mod tests {
         /// Compares the monitor with a direct computation over the full list of probes.
         #[test]
         fn monitor_matches_a_direct_computation(probes in prop::collection::vec((1u64..40_000, prop::option::of(1u64..500_000)), 1..120)) {
-            let mut watch = PathMonitor::default();
+            let mut monitor = PathMonitor::default();
             let (mut now, mut seen) = (0, Vec::new());
             for (after, answer) in probes {
                 now += after;
                 match answer {
-                    Some(rtt) => watch.succeeded(Millis(now), rtt),
-                    None => watch.failed(Millis(now), Millis(now)),
+                    Some(rtt) => monitor.succeeded(Millis(now), rtt),
+                    None => monitor.failed(Millis(now), Millis(now)),
                 }
                 seen.push((now, answer));
             }
             let failing: Vec<_> = seen.iter().rev().take_while(|(_, a)| a.is_none()).collect();
-            let path = watch.path(Millis(now));
+            let path = monitor.path(Millis(now));
             let verdicts = seen.iter().any(|(_, a)| a.is_some()) || failing.len() >= 3;
             prop_assert_eq!(path.is_some(), verdicts);
             let Some(path) = path else { return Ok(()) };
@@ -329,7 +329,7 @@ mod tests {
             let first = (now / 60_000).saturating_sub(9);
             let least = seen.iter().filter(|(at, _)| at / 60_000 >= first).filter_map(|(_, a)| *a).min();
             prop_assert_eq!(path.usual_us, least.unwrap_or(0));
-            prop_assert!(watch.recent_rtts_us.len() <= LATELY);
+            prop_assert!(monitor.recent_rtts_us.len() <= LATELY);
         }
     }
 }

@@ -22,7 +22,7 @@ pub struct PromotionRequest {
     /// The tier.
     pub tier: Tier,
     /// Group; `global` when absent.
-    #[serde(default = "super::global")]
+    #[serde(default = "super::default_group")]
     pub group: String,
     /// The expected current holder. The request is refused if it differs.
     #[serde(default)]
@@ -39,11 +39,11 @@ pub struct PromotionRequest {
     #[serde(default)]
     pub at: Option<WallTime>,
     /// Evaluates the request without changing anything. This is the default.
-    #[serde(default = "yes")]
+    #[serde(default = "default_dry_run")]
     pub dry_run: bool,
 }
 
-fn yes() -> bool {
+fn default_dry_run() -> bool {
     true
 }
 
@@ -127,7 +127,7 @@ pub struct PauseRequest {
     /// The tier.
     pub tier: Tier,
     /// The group.
-    #[serde(default = "super::global")]
+    #[serde(default = "super::default_group")]
     pub group: String,
     /// The reason.
     pub reason: String,

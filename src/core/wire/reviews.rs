@@ -12,7 +12,7 @@ pub struct ReconcileRequest {
     /// The tier.
     pub tier: Tier,
     /// The group.
-    #[serde(default = "super::global")]
+    #[serde(default = "super::default_group")]
     pub group: String,
     /// The `digest` of the worker's merge plan.
     pub forks: Hash,

@@ -20,7 +20,7 @@ pub struct SimulationRequest {
     /// The tier.
     pub tier: Tier,
     /// The group.
-    #[serde(default = "super::global")]
+    #[serde(default = "super::default_group")]
     pub group: String,
     /// The region that would lose the scope, by name or alias.
     pub from: String,

@@ -182,7 +182,7 @@ impl<'a> View<'a> {
             // If the holder's node stays up, detection starts at the entry that finds the lease expired.
             None => detection.0 + 1 + self.lease_left().unwrap_or_default().0 + TICK_INTERVAL.0,
         };
-        let turned = match self.holder_unhealthy {
+        let needed_change = match self.holder_unhealthy {
             Some(_) => Change::Wait { span: Millis(wait) },
             None => self.silence_change(Millis(wait)),
         };
@@ -193,7 +193,7 @@ impl<'a> View<'a> {
                 Kind::Emergency => format!("gone or idle > {}", detection),
                 Kind::Failover | Kind::Switchover => format!("gone > {}", detection),
             },
-            turned_by: changes_if(!ok, [turned]),
+            turned_by: changes_if(!ok, [needed_change]),
             ..self.predicate(PredicateName::Primary, ok)
         }
     }
@@ -398,10 +398,10 @@ impl<'a> View<'a> {
             .target
             .and_then(|(_, report)| age(self.machine, self.scope, report, self.machine.now().wall));
         let emergency = self.request.kind == Kind::Emergency;
-        let opened = age.is_none_or(|age| age > limits.emergency_age)
+        let is_emergency_justified = age.is_none_or(|age| age > limits.emergency_age)
             || !loss.known
             || loss.span >= limits.behind_max;
-        let ok = !emergency || opened;
+        let ok = !emergency || is_emergency_justified;
         let wanted = limits.emergency_age.0 + 1;
         let silence = Millis(wanted.saturating_sub(age.unwrap_or_default().0));
         Predicate {

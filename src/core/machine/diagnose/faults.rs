@@ -82,12 +82,12 @@ fn slow_response_evidence(machine: &Machine, region: &RegionName) -> Option<Vec<
     if among.filter(|(a, b)| a.name != b.name).any(|(a, b)| rtt_outlier(a, &b.name).is_some()) {
         return None;
     }
-    let sees = |witness: &&RegionRecord| {
+    let evidence_of = |witness: &&RegionRecord| {
         let (now, usual) = rtt_outlier(witness, region)?;
         let (name, now, usual) = (&witness.name, now / 1000, usual / 1000);
         Some(format!("{name} waits {now} ms for it, usually {usual} ms"))
     };
-    witnesses.iter().map(sees).collect()
+    witnesses.iter().map(evidence_of).collect()
 }
 
 /// Diagnoses the disk, error, clock and load faults of the regions with fresh reports.
@@ -97,8 +97,8 @@ pub(super) fn region_faults(machine: &Machine) -> Vec<Diagnosis> {
         // A worker reports its disk together with the checks that it fails, before its node repeats it.
         let mut troubles = record.troubles.clone();
         troubles.entry(RegionFault::Disk).or_insert(machine.now().log);
-        for (trouble, since) in &troubles {
-            let Some((class, severity, evidence)) = class_of(machine, record, trouble) else {
+        for (fault, since) in &troubles {
+            let Some((class, severity, evidence)) = classify_fault(machine, record, fault) else {
                 continue;
             };
             let lasting = machine.now().log.since(*since);
@@ -116,13 +116,13 @@ pub fn worst_disk(machine: &Machine, region: &RegionName) -> DiskState {
     workers.map(|session| session.report.disk).chain(of_node).max().unwrap_or_default()
 }
 
-fn class_of(
+fn classify_fault(
     machine: &Machine,
     record: &RegionRecord,
-    trouble: &RegionFault,
+    fault: &RegionFault,
 ) -> Option<(Class, Severity, Vec<String>)> {
     let (report, region) = (&record.report, record.name.clone());
-    Some(match trouble {
+    Some(match fault {
         RegionFault::Disk => {
             let (severity, what) = match worst_disk(machine, &region) {
                 DiskState::Ok => return None,
@@ -143,14 +143,14 @@ fn class_of(
             (Class::ErrorsHigh { region }, Severity::Ticket, vec![what])
         }
         RegionFault::Clock => {
-            let (offset, whose) = clocks::worst_offset(machine, &region)?;
+            let (offset, process) = clocks::worst_offset(machine, &region)?;
             let severity = match offset.lower_bound_ms() {
                 off if off <= CLOCK_WARN_MS => Severity::Info,
                 off if off <= CLOCK_CRITICAL_MS => Severity::Ticket,
                 _ => Severity::Page,
             };
             let what = format!(
-                "{whose} is {} ms off, to within {} ms; wanted within {CLOCK_TARGET_MS} ms",
+                "{process} is {} ms off, to within {} ms; wanted within {CLOCK_TARGET_MS} ms",
                 offset.ms, offset.within_ms
             );
             let quarantine = record.clock_wrong_at.map(|at| {
@@ -178,8 +178,8 @@ fn class_of(
 pub(super) fn venue_faults(machine: &Machine) -> Vec<Diagnosis> {
     let mut silent: BTreeMap<&String, Vec<(&RegionRecord, Millis)>> = BTreeMap::new();
     for record in fresh_regions(machine) {
-        for (trouble, since) in &record.troubles {
-            if let RegionFault::Venue(venue) = trouble {
+        for (fault, since) in &record.troubles {
+            if let RegionFault::Venue(venue) = fault {
                 let lasting = machine.now().log.since(*since);
                 silent.entry(venue).or_default().push((record, lasting));
             }

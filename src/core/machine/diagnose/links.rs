@@ -82,16 +82,16 @@ fn outage_duration(from: &RegionRecord, to: &RegionName) -> Option<Millis> {
 
 /// Diagnoses a link that changes state too often for its current state to be meaningful. If both ends report, both must
 /// have seen the changes: a restarted process has not seen them, and a restart is not a link fault.
-fn flapping(a: &RegionRecord, b: &RegionName, told: Option<&RegionRecord>) -> Option<Diagnosis> {
-    let there = paths_to(a, b).map(|path| path.changes).max()?;
-    let back =
-        told.map(|b| paths_to(b, &a.name).map(|path| path.changes).max().unwrap_or_default());
-    let most = there.min(back.unwrap_or(u32::MAX));
+fn flapping(a: &RegionRecord, b: &RegionName, b_record: Option<&RegionRecord>) -> Option<Diagnosis> {
+    let changes_seen_by_a = paths_to(a, b).map(|path| path.changes).max()?;
+    let changes_seen_by_b =
+        b_record.map(|b| paths_to(b, &a.name).map(|path| path.changes).max().unwrap_or_default());
+    let most = changes_seen_by_a.min(changes_seen_by_b.unwrap_or(u32::MAX));
     if most <= FLAP_THRESHOLD {
         return None;
     }
     let mut evidence = vec![format!("{most} changes within {WINDOW}"), reach_text(a, b)];
-    evidence.extend(told.map(|b| reach_text(b, &a.name)));
+    evidence.extend(b_record.map(|b| reach_text(b, &a.name)));
     Some(Diagnosis {
         class: Class::Flapping { a: a.name.clone(), b: b.clone() },
         severity: Severity::Ticket,
@@ -151,8 +151,8 @@ fn diagnose_link_to_silent(
         reach_text(third, &b.name),
         format!("no report of {} comes through", b.name),
     ];
-    let told = third.report.hears.get(&b.name).is_some_and(|hears| hears.contains(&a.name));
-    if told && !receives_probes(a, &b.name) {
+    let b_hears_a = third.report.hears.get(&b.name).is_some_and(|hears| hears.contains(&a.name));
+    if b_hears_a && !receives_probes(a, &b.name) {
         evidence.push(format!("{} told {} that it hears {}", b.name, third.name, a.name));
         return Some(link_diagnosis(one_way(b, a), lasting, evidence));
     }

@@ -50,11 +50,11 @@ prop_compose! {
     }
 }
 
-fn build_world(wrong: &Scenario) -> World {
-    let mut world = World::running(if wrong.observe_mode { Mode::Observe } else { Mode::Approve });
+fn build_world(scenario: &Scenario) -> World {
+    let mut world = World::running(if scenario.observe_mode { Mode::Observe } else { Mode::Approve });
     world.is_random = true;
     let [target, third] = OTHERS.map(RegionName::from);
-    if let Some(secs) = wrong.target_lag_secs.filter(|_| !wrong.target_worker_down) {
+    if let Some(secs) = scenario.target_lag_secs.filter(|_| !scenario.target_worker_down) {
         let now = world.now;
         for other in [HOLDER.into(), third.clone()] {
             world.cut.insert((other, target.clone()), now);
@@ -62,25 +62,25 @@ fn build_world(wrong: &Scenario) -> World {
         world.advance(Millis::secs(secs));
     }
     // The faults of a worker that is down cannot be observed.
-    if wrong.clock_skewed && !wrong.target_worker_down {
+    if scenario.clock_skewed && !scenario.target_worker_down {
         world.offsets.insert(target.clone(), 1500);
     }
-    if wrong.check_fails && !wrong.target_worker_down {
+    if scenario.check_fails && !scenario.target_worker_down {
         world.worker_report_overrides.insert(target.clone(), |report| {
             for scope in report.scopes.values_mut() {
                 scope.checks.insert("C2".to_owned(), Verdict::No);
             }
         });
     }
-    for (down, region) in [(wrong.target_worker_down, &target), (wrong.third_worker_down, &third)] {
+    for (down, region) in [(scenario.target_worker_down, &target), (scenario.third_worker_down, &third)] {
         if down {
             world.workers.get_mut(region).unwrap().up = false;
         }
     }
-    if wrong.target_worker_down || wrong.third_worker_down {
+    if scenario.target_worker_down || scenario.third_worker_down {
         world.advance(Millis::secs(15));
     }
-    if let Some((region, secs)) = wrong.holder_lost {
+    if let Some((region, secs)) = scenario.holder_lost {
         match region {
             true => drop(world.lost.insert(HOLDER.into(), world.now)),
             false => world.workers.get_mut(HOLDER).unwrap().up = false,
@@ -88,10 +88,10 @@ fn build_world(wrong: &Scenario) -> World {
         world.advance(Millis::secs(secs));
     }
     world.advance(Millis::secs(2));
-    if wrong.isolated {
+    if scenario.isolated {
         world.set_link(target.as_str(), Link::Isolated { since: world.now });
     }
-    if wrong.paused {
+    if scenario.paused {
         let span = Millis::mins(60);
         let pause = PauseScope { scope: warm(), reason: "disks".to_owned(), span };
         world.run_as_user("ana", Command::Pause(pause)).unwrap();
@@ -158,34 +158,34 @@ fn is_allowed_after(world: &World, request: &MoveRequest, changes: &[&Change]) -
         _ => None,
     });
     let decision = decide::decide(&world.machine, &request).unwrap();
-    let goes = match decision.choice {
+    let is_allowed = match decision.choice {
         Choice::Act => people.is_none(),
         Choice::Ask => people == Some(decision.people.1),
         Choice::Refuse => false,
     };
-    (goes, decision)
+    (is_allowed, decision)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn suggested_changes_are_sufficient_and_minimal(wrong in any_scenario()) {
+    fn suggested_changes_are_sufficient_and_minimal(scenario in any_scenario()) {
         // The lag of a worker that is down cannot be observed.
-        prop_assume!(!(wrong.target_worker_down && wrong.kind == Kind::Emergency));
-        let world = build_world(&wrong);
-        let by = wrong.by_user.then(|| "ana".into()).into();
-        let ask = MoveRequest::new(wrong.kind, &warm(), &OTHERS[0].into(), by);
-        let decision = decide::decide(&world.machine, &ask).unwrap();
+        prop_assume!(!(scenario.target_worker_down && scenario.kind == Kind::Emergency));
+        let world = build_world(&scenario);
+        let by = scenario.by_user.then(|| "ana".into()).into();
+        let request = MoveRequest::new(scenario.kind, &warm(), &OTHERS[0].into(), by);
+        let decision = decide::decide(&world.machine, &request).unwrap();
         prop_assert_eq!(decision.choice == Choice::Act, decision.changes.is_empty(), "{:?}", decision);
         let all: Vec<&Change> = decision.changes.iter().collect();
-        let (went, then) = is_allowed_after(&world, &ask, &all);
-        prop_assert!(went, "{:?}\nof {:#?}\nthen {:#?}", all, decision, then);
+        let (is_allowed, then) = is_allowed_after(&world, &request, &all);
+        prop_assert!(is_allowed, "{:?}\nof {:#?}\nthen {:#?}", all, decision, then);
         for left_out in 0..all.len() {
             let mut rest = all.clone();
             let change = rest.remove(left_out);
-            let (went, _) = is_allowed_after(&world, &ask, &rest);
-            prop_assert!(!went, "allowed without {change:?} of {all:?}");
+            let (is_allowed, _) = is_allowed_after(&world, &request, &rest);
+            prop_assert!(!is_allowed, "allowed without {change:?} of {all:?}");
         }
     }
 }

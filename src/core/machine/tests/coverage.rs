@@ -8,7 +8,7 @@ use crate::model::report::{COVERS_PREFIX, WorkerReport};
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
 
-fn lacks_ether(report: &mut WorkerReport) {
+fn lacks_eth_feed(report: &mut WorkerReport) {
     for scope in report.scopes.values_mut() {
         scope.checks.insert(format!("{COVERS_PREFIX}ETH/USD"), Verdict::Inconclusive);
     }
@@ -22,7 +22,7 @@ fn checks_value(decision: &Decision) -> &str {
 #[test]
 fn switchover_is_refused_if_the_target_lacks_a_symbol() {
     let mut world = World::current(Mode::Approve);
-    world.worker_report_overrides.insert(WEST.into(), lacks_ether);
+    world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
     world.advance(Millis::secs(5));
     let refused = world.decide(Kind::Switchover, WEST, Some("ana"));
     assert_eq!(refused.choice, Choice::Refuse);
@@ -31,7 +31,7 @@ fn switchover_is_refused_if_the_target_lacks_a_symbol() {
     assert_eq!(suggested.unwrap().to_string(), "a feed of ETH/USD in us-west-2");
 
     // A symbol that the holder lacks too does not block the move.
-    world.worker_report_overrides.insert(EAST.into(), lacks_ether);
+    world.worker_report_overrides.insert(EAST.into(), lacks_eth_feed);
     world.advance(Millis::secs(5));
     assert_ne!(world.decide(Kind::Switchover, WEST, Some("ana")).choice, Choice::Refuse);
 }
@@ -39,7 +39,7 @@ fn switchover_is_refused_if_the_target_lacks_a_symbol() {
 #[test]
 fn failover_is_allowed_if_the_target_lacks_a_symbol() {
     let mut world = World::current(Mode::Approve);
-    world.worker_report_overrides.insert(WEST.into(), lacks_ether);
+    world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
     world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
     let decision = world.decide(Kind::Failover, WEST, Some("ana"));
@@ -51,7 +51,7 @@ fn failover_is_allowed_if_the_target_lacks_a_symbol() {
 #[test]
 fn missing_symbol_blocks_nothing_before_the_upgrade() {
     let mut world = World::running(Mode::Approve);
-    world.worker_report_overrides.insert(WEST.into(), lacks_ether);
+    world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
     world.advance(Millis::secs(5));
     assert_ne!(world.decide(Kind::Switchover, WEST, Some("ana")).choice, Choice::Refuse);
 }

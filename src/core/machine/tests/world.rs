@@ -795,7 +795,7 @@ impl Machine {
             RecordKey::Region(name) => drop(self.regions.remove(name)),
             RecordKey::Session(key) => {
                 if let Some(session) = self.sessions.remove(key) {
-                    self.index.ended(&session);
+                    self.index.remove_session(&session);
                 }
             }
             RecordKey::Scope(id) => {

@@ -80,17 +80,17 @@ mod tests {
                 all.push(head.append(entry(now)));
             }
             let start = &marks[0].head;
-            let (gone, rest) = all.split_at(usize::try_from(start.end.seq).unwrap());
-            prop_assert!(gone.iter().all(|entry| now.since(entry.at.log) >= kept));
+            let (dropped, rest) = all.split_at(usize::try_from(start.end.seq).unwrap());
+            prop_assert!(dropped.iter().all(|entry| now.since(entry.at.log) >= kept));
             let most = kept.0 + kept.0 / MARKS_PER_RETENTION + Millis::days(2 * GAP_MAX).0;
             prop_assert!(rest.iter().all(|entry| now.since(entry.at.log).0 < most));
             prop_assert!(marks.len() as u64 <= MARKS_PER_RETENTION + 2);
 
             prop_assert_eq!(verify(start.end, rest), Ok(head.end));
             let of = &rest[rest.len() / 2];
-            let mut way = ProofBuilder::of(of.seq, start.end.seq, &start.tree);
-            rest.iter().for_each(|entry| way.push(entry.hash));
-            prop_assert_eq!(root_from_proof(of.hash, &way.finish().unwrap()), head.tree.root());
+            let mut builder = ProofBuilder::of(of.seq, start.end.seq, &start.tree);
+            rest.iter().for_each(|entry| builder.push(entry.hash));
+            prop_assert_eq!(root_from_proof(of.hash, &builder.finish().unwrap()), head.tree.root());
         }
     }
 }

@@ -144,16 +144,16 @@ mod tests {
             count in 1u64..130, of in any::<prop::sample::Index>(), bit in 0usize..8,
         ) {
             let of = of.index(usize::try_from(count).unwrap()) as u64 + 1;
-            let (root, way) = (tree(count).root(), proof(of, count).unwrap());
-            prop_assert_eq!(root_from_proof(entry(of), &way), root);
-            prop_assert!(way.len() <= 8);
-            prop_assert_ne!(root_from_proof(entry(of + 1), &way), root);
+            let (root, siblings) = (tree(count).root(), proof(of, count).unwrap());
+            prop_assert_eq!(root_from_proof(entry(of), &siblings), root);
+            prop_assert!(siblings.len() <= 8);
+            prop_assert_ne!(root_from_proof(entry(of + 1), &siblings), root);
             // The proof is the same however many earlier entries were dropped.
-            for gone in 0..of {
-                prop_assert_eq!(proof_after(gone, of, count), Some(way.clone()));
+            for dropped in 0..of {
+                prop_assert_eq!(proof_after(dropped, of, count), Some(siblings.clone()));
             }
             for at in 0..way.len() {
-                let mut other = way.clone();
+                let mut other = siblings.clone();
                 let (Beside::Left(hash) | Beside::Right(hash)) = &mut other[at];
                 hash.0[bit] ^= 1 << bit;
                 prop_assert_ne!(root_from_proof(entry(of), &other), root);

@@ -11,9 +11,9 @@ impl ClusterConfig {
     /// # Errors
     /// Returns a message for each difference that no edit can make, with the reason or the alternative.
     pub fn edits_to(&self, other: &Self) -> Result<Vec<Edit>, Vec<String>> {
-        let fixed = self.unsupported_changes(other);
-        if !fixed.is_empty() {
-            return Err(fixed);
+        let unsupported = self.unsupported_changes(other);
+        if !unsupported.is_empty() {
+            return Err(unsupported);
         }
         let (mut regions, mut aliases, mut removed_regions) = (Vec::new(), Vec::new(), Vec::new());
         for (name, was, becomes) in differences(&self.regions, &other.regions) {
@@ -117,11 +117,11 @@ impl ClusterConfig {
     pub fn unmovable_scopes(&self) -> Vec<String> {
         let moves = self.scopes.iter().filter(|(_, policy)| policy.members.len() > 1);
         let stuck = moves.filter_map(|(id, policy)| {
-            let able = |person: &&Person| person.has_role(Role::Approver, Some(id), None);
-            let able = self.human_users().filter(able).count();
-            (able < policy.people as usize).then(|| {
+            let qualified = |person: &&Person| person.has_role(Role::Approver, Some(id), None);
+            let qualified = self.human_users().filter(qualified).count();
+            (qualified < policy.people as usize).then(|| {
                 let needs = policy.people;
-                format!("{able} may approve for {id}, which needs {needs} people: it could never be moved")
+                format!("{qualified} may approve for {id}, which needs {needs} people: it could never be moved")
             })
         });
         stuck.collect()
@@ -136,9 +136,9 @@ impl ClusterConfig {
     /// Returns why no user could change this configuration again, if it has no global admin or too few global
     /// approvers.
     pub fn lockout_reason(&self) -> Option<String> {
-        let able = |role| self.human_users().filter(|person| person.has_global_role(role)).count();
-        let (approvers, needed) = (able(Role::Approver), self.approvals_for_rule_change());
-        if able(Role::Admin) == 0 {
+        let qualified = |role| self.human_users().filter(|person| person.has_global_role(role)).count();
+        let (approvers, needed) = (qualified(Role::Approver), self.approvals_for_rule_change());
+        if qualified(Role::Admin) == 0 {
             return Some(
                 "nobody would be admin everywhere: nothing could be changed again".to_owned(),
             );

@@ -358,11 +358,11 @@ impl Edit {
     /// Returns one line for each changed value, such as `limits.detection: 1m → 30s`.
     pub fn lines(&self) -> Vec<String> {
         let (was, becomes) = match self {
-            Self::Person { was, becomes, .. } => (person(was.as_ref()), person(becomes.as_ref())),
-            Self::Scope { was, becomes, .. } => (ruling(was), ruling(becomes)),
-            Self::Limits { was, becomes } => (limits(was), limits(becomes)),
-            Self::Notify { was, becomes } => (notify(was), notify(becomes)),
-            Self::Traffic { was, becomes } => (drivers(was), drivers(becomes)),
+            Self::Person { was, becomes, .. } => (person_values(was.as_ref()), person_values(becomes.as_ref())),
+            Self::Scope { was, becomes, .. } => (ruling_values(was), ruling_values(becomes)),
+            Self::Limits { was, becomes } => (limit_values(was), limit_values(becomes)),
+            Self::Notify { was, becomes } => (notify_values(was), notify_values(becomes)),
+            Self::Traffic { was, becomes } => (driver_values(was), driver_values(becomes)),
             Self::Aliases { was, becomes, .. } => {
                 (single_value(was.join(", ")), single_value(becomes.join(", ")))
             }
@@ -392,9 +392,9 @@ impl Edit {
                 };
                 (span(was), span(becomes))
             }
-            Self::SymbolMaps { was, becomes } => (symbol_maps(was), symbol_maps(becomes)),
-            Self::Region { was, becomes, .. } => (region(was.as_ref()), region(becomes.as_ref())),
-            Self::Placement { was, becomes, .. } => (placement(was), placement(becomes)),
+            Self::SymbolMaps { was, becomes } => (symbol_map_values(was), symbol_map_values(becomes)),
+            Self::Region { was, becomes, .. } => (region_values(was.as_ref()), region_values(becomes.as_ref())),
+            Self::Placement { was, becomes, .. } => (placement_values(was), placement_values(becomes)),
         };
         let keys: BTreeSet<&String> = was.keys().chain(becomes.keys()).collect();
         let differing = keys.into_iter().filter(|key| was.get(*key) != becomes.get(*key));
@@ -485,14 +485,14 @@ fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) 
     lines
 }
 
-fn symbol_maps(maps: &SymbolMaps) -> DisplayValues {
+fn symbol_map_values(maps: &SymbolMaps) -> DisplayValues {
     let entries = maps.iter().flat_map(|(venue, map)| {
         map.iter().map(move |(from, to)| (format!("{venue}.map.{from}"), to.clone()))
     });
     entries.collect()
 }
 
-fn region(region: Option<&RegionConfig>) -> DisplayValues {
+fn region_values(region: Option<&RegionConfig>) -> DisplayValues {
     let of = |it: &RegionConfig| {
         values([
             ("node", it.node.to_string()),
@@ -504,7 +504,7 @@ fn region(region: Option<&RegionConfig>) -> DisplayValues {
     region.into_iter().flat_map(of).filter(|(_, value)| !value.is_empty()).collect()
 }
 
-fn placement(placement: &Placement) -> DisplayValues {
+fn placement_values(placement: &Placement) -> DisplayValues {
     let Placement { primary, members } = placement;
     values([("primary", primary.to_string()), ("members", comma_list(members))])
 }
@@ -516,7 +516,7 @@ fn single_value(text: String) -> DisplayValues {
     BTreeMap::from([(String::new(), text)])
 }
 
-fn person(person: Option<&Person>) -> DisplayValues {
+fn person_values(person: Option<&Person>) -> DisplayValues {
     let grant = |grant: &Grant| {
         let tier = grant.tier.map(|tier| format!(" for {tier}")).unwrap_or_default();
         let region = grant.region.as_ref().map(|region| format!(" to {region}"));
@@ -526,7 +526,7 @@ fn person(person: Option<&Person>) -> DisplayValues {
     grants.map(single_value).unwrap_or_default()
 }
 
-fn ruling(ruling: &Ruling) -> DisplayValues {
+fn ruling_values(ruling: &Ruling) -> DisplayValues {
     let silence = |silence: &OnSilence| {
         let OnSilence { after, kinds, people, max_loss_rows } = silence;
         let (kinds, after) = (comma_list(kinds), format_duration(*after));
@@ -542,11 +542,11 @@ fn ruling(ruling: &Ruling) -> DisplayValues {
 
 fn policy_values(policy: &ScopePolicy) -> DisplayValues {
     let residency = policy.residency.as_ref().map(ToString::to_string).unwrap_or_default();
-    let all = ruling(&Ruling::of(policy)).into_iter().chain(placement(&Placement::of(policy)));
+    let all = ruling_values(&Ruling::of(policy)).into_iter().chain(placement_values(&Placement::of(policy)));
     all.chain(values([("residency", residency)])).filter(|(_, value)| !value.is_empty()).collect()
 }
 
-fn limits(limits: &Limits) -> DisplayValues {
+fn limit_values(limits: &Limits) -> DisplayValues {
     values([
         ("report_fresh", format_duration(limits.report_fresh)),
         ("detection", format_duration(limits.detection)),
@@ -562,18 +562,18 @@ fn limits(limits: &Limits) -> DisplayValues {
     ])
 }
 
-fn notify(notify: &Notify) -> DisplayValues {
+fn notify_values(notify: &Notify) -> DisplayValues {
     let levels = notify
         .ladder
         .iter()
         .map(|it| format!("{} {}", format_duration(it.after), comma_list(&it.ring)));
     let ladder = levels.collect::<Vec<_>>().join("; ");
-    let drivers = drivers(&notify.drivers).into_iter();
+    let drivers = driver_values(&notify.drivers).into_iter();
     let drivers = drivers.map(|(name, driver)| (format!("drivers.{name}"), driver));
     drivers.chain([("ladder".to_owned(), ladder)]).collect()
 }
 
-fn drivers(drivers: &BTreeMap<Name, Driver>) -> DisplayValues {
+fn driver_values(drivers: &BTreeMap<Name, Driver>) -> DisplayValues {
     let shown = |driver: &Driver| {
         let place = match &driver.way {
             Way::Command { argv } => argv.join(" "),

@@ -25,8 +25,8 @@ fn masked(url: &str, tag: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    let open = host == authority && matches!(path, "" | "/");
-    match scheme == "file" || open || redaction_tag(url).is_some() {
+    let has_no_secret = host == authority && matches!(path, "" | "/");
+    match scheme == "file" || has_no_secret || redaction_tag(url).is_some() {
         true => url.to_owned(),
         false => format!("{scheme}://{host}/{MASK}{tag}"),
     }
@@ -68,13 +68,13 @@ impl Edit {
     /// new.
     fn masked(&self, before: &str, after: &str) -> Self {
         let mut edit = self.clone();
-        let stays = |drivers: &Drivers, name: &Name, url: &str| {
+        let is_unchanged = |drivers: &Drivers, name: &Name, url: &str| {
             drivers.get(name).and_then(|it| it.way.url()).is_some_and(|other| other == url)
         };
         if let (Some((old, new)), Some((was, becomes))) = (self.drivers(), edit.drivers_mut()) {
             let kept = if before.is_empty() { before } else { after };
-            mask(was, |name, url| if stays(new, name, url) { kept } else { before }.to_owned());
-            mask(becomes, |name, url| if stays(old, name, url) { kept } else { after }.to_owned());
+            mask(was, |name, url| if is_unchanged(new, name, url) { kept } else { before }.to_owned());
+            mask(becomes, |name, url| if is_unchanged(old, name, url) { kept } else { after }.to_owned());
         }
         edit
     }
