@@ -432,7 +432,7 @@ impl Machine {
     fn stored_response(&self, entry: &Entry) -> Option<CommandResult> {
         let key = entry.request.as_ref()?;
         let earlier = self.requests.get(key)?;
-        // One release hashed the escalation ladder under another type name.
+        // A hash stored by an older node may name the type `Rung` as `EscalationLevel`.
         let renamed = || format!("{:?}", entry.command).replace("Rung {", "EscalationLevel {");
         let same = earlier.command == LEGACY_COMMAND_HASH
             || earlier.command == self.hash_of(&entry.command)

@@ -52,7 +52,6 @@ pub use worker::*;
 pub struct Accepted {
     /// Log index, for `?wait_index=`.
     pub index: u64,
-    /// The result.
     pub outcome: Outcome,
 }
 
@@ -74,7 +73,6 @@ pub enum Consistency {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReadAt {
-    /// Cluster name.
     pub cluster: String,
     /// The region of the node that leads, if one is known.
     pub leader: Option<RegionName>,
@@ -84,17 +82,15 @@ pub struct ReadAt {
     pub index: u64,
     /// The number of reachable voters.
     pub voters_up: u32,
-    /// Voters.
     pub voters: u32,
     /// Wall clock of the answering node.
     pub wall: WallTime,
-    /// LogTime.
+    /// The log time of the last applied entry.
     pub now: LogTime,
     /// The maximum age of the data.
     pub age: Millis,
     /// The region of the node that answered.
     pub via: RegionName,
-    /// The consistency of a read.
     pub consistency: Consistency,
 }
 
@@ -151,7 +147,7 @@ pub struct WhoAmI {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {
-    /// `https://cryptorun.dev/problems/<kind>`; stable.
+    /// The stable identifier of the problem type: `https://cryptorun.dev/problems/<kind>`.
     #[serde(rename = "type")]
     pub kind: String,
     /// The name of the problem type.

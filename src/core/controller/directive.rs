@@ -23,9 +23,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Directive {
-    /// The scope.
     pub scope: ScopeId,
-    /// Log index that set it.
+    /// The log index that last changed the desired state.
     pub rev: u64,
     /// The desired state.
     pub want: Want,
@@ -110,11 +109,9 @@ pub const EPOCHS_SENT: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DirectivePeer {
-    /// Its region.
     pub region: RegionName,
     /// Its worker's id, as in its certificate.
     pub worker: String,
-    /// The worker's addresses.
     pub addresses: WorkerAddresses,
 }
 
@@ -127,21 +124,19 @@ pub enum Want {
     Idle,
     /// Renew now; if the response lists the lease, write under this token.
     Primary {
-        /// The token.
         token: Token,
-        /// The position its first record follows.
+        /// The position after which the epoch's first record is written.
         start: Position,
     },
     /// Replicate from the primary.
     Replica {
         /// The primary's region; none while there is no primary.
         upstream: Option<RegionName>,
-        /// The token in force, granted.
+        /// The token of the latest granted epoch.
         token: Token,
     },
-    /// Stop admission, seal a barrier as the token's last record, report it.
+    /// Stop accepting writes, append a barrier as the token's last record, and report it.
     Drain {
-        /// The promotion.
         promotion: PromotionId,
         /// The holder's token.
         token: Token,
@@ -150,31 +145,30 @@ pub enum Want {
     },
     /// Seal the local sink, propose the hand-over and stop using the token, without waiting for the other sinks.
     HandOver(HandOver),
-    /// Refuse below this token and report the last position.
+    /// Reject writes with a lower token, and report the sink's last position.
     Seal {
         /// The reserved token.
         token: Token,
     },
-    /// Fetch up to `to` from any of `from`; records are written as adopted.
+    /// Fetch the missing records up to `to` from any region in `from`.
     FetchTail {
-        /// The reserved token, under which they are written.
+        /// The reserved token, under which the fetched records are written.
         token: Token,
         /// The last position to fetch.
         to: Position,
-        /// Regions whose sealed sink has it.
+        /// The regions whose sealed sinks have all records up to `to`.
         from: Vec<RegionName>,
     },
 }
 
-/// See [`Want::HandOver`].
+/// The details with which a holder gives up its lease during a switchover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HandOver {
-    /// For which promotion.
     pub promotion: PromotionId,
     /// The holder's token.
     pub token: Token,
-    /// The barrier.
+    /// The barrier: the last record written under the holder's token.
     pub end: Position,
     /// The reserved token. The local sink must reject lower tokens from now on.
     #[serde(default)]

@@ -48,21 +48,19 @@ pub struct ActiveIncident {
     pub headline: String,
     /// The effect on users.
     pub effect: String,
-    /// The next action.
     pub action: String,
     /// The command for that action, if it has one.
     pub command: Option<String>,
-    /// Its start.
+    /// The time at which the incident began.
     pub since: WallTime,
-    /// The time since its start.
+    /// The time since the incident began.
     pub lasting: Millis,
     /// The region that has the fault, if one does.
     pub region: Option<RegionName>,
-    /// The scopes that it affects.
     pub scopes: Vec<ScopeId>,
     /// The diagnoses that it explains, as `diagnoses` lists them.
     pub symptoms: Vec<Class>,
-    /// The lines of `todo` that its action replaces.
+    /// The lines of the status's `todo` list that this incident's action replaces.
     #[serde(default)]
     pub steps: Vec<String>,
 }

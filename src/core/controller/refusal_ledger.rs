@@ -105,9 +105,7 @@ impl RefusalLedger {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RefusedSpan {
-    /// The start of the period.
     pub since: WallTime,
-    /// The end of the period.
     pub until: WallTime,
     /// The scope's fault during the period.
     pub because: String,

@@ -19,7 +19,6 @@ use std::cmp::Reverse;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeFailover {
-    /// The scope.
     pub scope: ScopeId,
     /// The planned move; absent if the scope may not leave the region.
     pub target: Option<FailoverTarget>,

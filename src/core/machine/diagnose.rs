@@ -44,67 +44,51 @@ pub enum Class {
     IsolatedSelf,
     /// No other region reaches the region, receives its data or sees its reports.
     RegionLost {
-        /// The region.
         region: RegionName,
     },
     /// A scope's lease expired without a regrant, while its region's node still reports.
     HolderLost {
-        /// The scope.
         scope: ScopeId,
-        /// Its region.
         region: RegionName,
     },
     /// A holder renews its lease but has overdue work.
     StalledWorker {
-        /// The scope.
         scope: ScopeId,
-        /// Its region.
         region: RegionName,
     },
     /// A region's disk is slow, full or failed.
     SlowDisk {
-        /// The region.
         region: RegionName,
     },
     /// A region's error rate is above the configured limit.
     ErrorsHigh {
-        /// The region.
         region: RegionName,
     },
     /// A region's wall clock is off.
     ClockBad {
-        /// The region.
         region: RegionName,
     },
     /// A region responds slowly to both others, or its process was suspended.
     Overloaded {
-        /// The region.
         region: RegionName,
     },
     /// A venue fails in two or more regions.
     ProviderOutage {
-        /// The venue.
         venue: String,
     },
     /// A venue fails in one region only, which points to that region's network.
     ProviderDegradedLocal {
-        /// The venue.
         venue: String,
-        /// The region.
         region: RegionName,
     },
     /// A link fails and recovers repeatedly. No failover follows.
     Flapping {
-        /// One end.
         a: RegionName,
-        /// The other end.
         b: RegionName,
     },
     /// One link fails in both directions while another region still reaches both ends. No failover follows.
     LinkCut {
-        /// One end.
         a: RegionName,
-        /// The other end.
         b: RegionName,
         /// A region that both ends can reach.
         relayed_via: Option<RegionName>,
@@ -118,42 +102,31 @@ pub enum Class {
     },
     /// A region is drained for maintenance. Other problems in that region do not page.
     Drained {
-        /// The region.
         region: RegionName,
     },
     /// A region's node reports, and none of its workers has a session.
     WorkerDown {
-        /// The region.
         region: RegionName,
     },
     /// A second process was refused because it has a running worker's certificate.
     DuplicateWorker {
-        /// The worker's id.
         worker: String,
-        /// Its region.
         region: RegionName,
     },
     /// A step of a promotion has missed its deadline and is still open.
     PromotionOverdue {
-        /// The promotion.
         promotion: PromotionId,
-        /// Its scope.
         scope: ScopeId,
-        /// The step.
         step: Step,
     },
     /// A holder cannot write and serves its scope read-only.
     HolderDegraded {
-        /// The scope.
         scope: ScopeId,
-        /// Its region.
         region: RegionName,
     },
     /// A region's copy of a scope is damaged or incomplete.
     CheckFailed {
-        /// The scope.
         scope: ScopeId,
-        /// The region.
         region: RegionName,
     },
 }
@@ -255,13 +228,11 @@ impl fmt::Display for Class {
     }
 }
 
-/// A class with its evidence.
+/// A diagnosed problem with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Diagnosis {
-    /// The kind of problem.
     pub class: Class,
-    /// The urgency of a diagnosis.
     pub severity: Severity,
     /// How long the problem has lasted.
     pub lasting: Millis,

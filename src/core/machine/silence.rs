@@ -15,7 +15,7 @@ use std::fmt;
 pub struct Silence {
     /// The number of approvals that suffices after the delay.
     pub people: u32,
-    /// The delay.
+    /// The time from the first delivered notification until fewer approvals suffice.
     pub after: Millis,
     /// The end of the delay; absent until a notification is delivered.
     pub at: Option<Stamp>,

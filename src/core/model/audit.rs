@@ -27,7 +27,7 @@ pub const IN_MEMORY_ENTRIES_MAX: u64 = 10_000;
 pub struct AuditEntry {
     /// The sequence number, starting at 1.
     pub seq: u64,
-    /// The log index that caused it.
+    /// The index of the log entry that caused this audit entry.
     pub index: u64,
     /// The time of the entry.
     pub at: Stamp,

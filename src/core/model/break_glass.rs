@@ -13,12 +13,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BrokenGlass {
-    /// The promotion.
     pub promotion: PromotionId,
-    /// The user.
     pub by: OperatorId,
-    /// The reason.
     pub reason: String,
-    /// The time.
     pub at: Stamp,
 }

@@ -20,7 +20,6 @@ use std::fmt;
 pub enum Change {
     /// Request another kind of promotion.
     AskFor {
-        /// The kind of promotion.
         kind: Kind,
     },
     /// A user makes the request instead of the controller.
@@ -32,7 +31,6 @@ pub enum Change {
     },
     /// The holder's region stays unreachable for longer.
     Silence {
-        /// The region.
         region: RegionName,
         /// The remaining time.
         span: Millis,
@@ -44,41 +42,34 @@ pub enum Change {
     },
     /// The holder renews again.
     HolderBack {
-        /// Its region.
         region: RegionName,
     },
     /// A worker that keeps the scope starts in the region.
     WorkerUp {
-        /// The region.
         region: RegionName,
     },
     /// The region's drain ends.
     RegionRestored {
-        /// The region.
         region: RegionName,
     },
     /// The region catches up far enough.
     CatchUp {
-        /// The region.
         region: RegionName,
-        /// Records it lacks.
+        /// The number of records that the region lacks.
         records: u64,
     },
     /// The region's validation checks pass.
     ChecksPass {
-        /// The region.
         region: RegionName,
         /// The names of the checks.
         checks: Vec<String>,
     },
     /// The region's queues drain after a partition.
     Level {
-        /// The region.
         region: RegionName,
     },
     /// The region's clock is corrected.
     ClockRight {
-        /// The region.
         region: RegionName,
     },
     /// The pause ends.

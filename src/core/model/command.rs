@@ -600,42 +600,37 @@ pub type CommandResult = Result<Outcome, Refusal>;
 pub enum Outcome {
     /// The command took effect.
     Done,
-    /// A renewal or an opened session.
+    /// A session was opened or renewed.
     Renewed(Renewed),
     /// A token was reserved.
     Reserved {
-        /// The token.
         token: Token,
     },
     /// A lease was granted or handed over.
     Granted {
-        /// The token.
         token: Token,
-        /// The position its first record follows.
+        /// The position after which the epoch's first record is written.
         start: Position,
     },
     /// A promotion was opened, or joined.
     Promotion {
-        /// The id.
         id: PromotionId,
         /// The number of approvals still needed.
         people_missing: u32,
     },
     /// A review was opened.
     Review {
-        /// The id.
         id: u64,
     },
     /// A rule change was opened, or joined.
     Rule {
-        /// The id.
         id: RuleId,
         /// The number of approvals still needed; at zero the change has been applied.
         people_missing: u32,
     },
     /// A part of a restore was accepted.
     Restoring {
-        /// The number of the next part.
+        /// The number of the next expected part.
         next: u32,
     },
 }
@@ -644,9 +639,7 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Renewed {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The session.
     pub session: SessionKey,
     /// The renewal's sequence number.
     pub seq: u64,
@@ -662,10 +655,8 @@ pub struct Renewed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Extended {
-    /// The scope.
     pub scope: ScopeId,
-    /// Its token.
     pub token: Token,
-    /// The position its first record follows.
+    /// The position after which the epoch's first record is written.
     pub start: Position,
 }

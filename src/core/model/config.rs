@@ -52,11 +52,11 @@ crate::types::text::text_serde!(ClusterId);
 pub struct RegionConfig {
     /// Alternative names.
     pub aliases: Vec<String>,
-    /// Its control node's id.
+    /// The id of the region's control node.
     pub node: u64,
-    /// That node's Raft address, `host:port`.
+    /// The node's Raft address, `host:port`.
     pub raft: String,
-    /// That node's admin API, `host:port`.
+    /// The address of the node's admin API, `host:port`.
     pub api: String,
 }
 
@@ -74,13 +74,13 @@ pub struct Limits {
     pub cooldown: Millis,
     /// The maximum number of automatic promotions per day.
     pub daily_budget: u32,
-    /// Largest gap, in seconds of data, that a failover may leave.
+    /// The longest span of data that the target of a failover may lack.
     pub behind_max: Millis,
     /// The data age from which an emergency promotion may be requested.
     pub emergency_age: Millis,
     /// The maximum number of unapproved regrants within `regrant_window`.
     pub regrant_max: u32,
-    /// See `regrant_max`.
+    /// The period within which regrants count against `regrant_max`.
     pub regrant_window: Millis,
     /// The error rate of a region's responses, in permille, above which it counts as degraded.
     pub errors_max_permille: u32,
@@ -111,21 +111,17 @@ impl Default for Limits {
 #[serde(remote = "Self")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterConfig {
-    /// Raised by every change.
+    /// The configuration version, which every change raises.
     pub version: u64,
-    /// The name in certificates.
+    /// The cluster's name, which is part of every certificate.
     pub name: String,
     /// Timings of leases and elections.
     pub timing: Timing,
-    /// The regions.
     pub regions: BTreeMap<RegionName, RegionConfig>,
     /// Users and their roles.
     pub people: BTreeMap<OperatorId, Person>,
-    /// The scopes.
     pub scopes: BTreeMap<ScopeId, ScopePolicy>,
-    /// Policy limits.
     pub limits: Limits,
-    /// Notification settings.
     pub notify: Notify,
     /// Traffic drivers by name. A name cannot also appear in `notify`.
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataAct {
-    /// The scope whose data changes.
     pub scope: ScopeId,
     /// The audit action, such as `import` or `mark_lost`.
     pub action: String,

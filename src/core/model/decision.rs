@@ -10,7 +10,7 @@ use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The result of a check.
+/// Whether a condition holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -115,7 +115,6 @@ impl fmt::Display for PredicateName {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Predicate {
-    /// The predicate.
     pub name: PredicateName,
     /// The observed value.
     pub value: String,
@@ -125,7 +124,6 @@ pub struct Predicate {
     pub source: String,
     /// The age of the value.
     pub age: Option<Millis>,
-    /// The result.
     pub verdict: Verdict,
     /// Whether a failure blocks the promotion.
     pub hard: bool,
@@ -152,7 +150,7 @@ impl fmt::Display for Predicate {
     }
 }
 
-/// The decided action.
+/// The action that follows from the predicates of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -169,19 +167,12 @@ pub enum Choice {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Decision {
-    /// The decided action.
     pub choice: Choice,
-    /// The kind of promotion.
     pub kind: Kind,
-    /// The scope.
     pub scope: ScopeId,
-    /// The source region.
     pub from: RegionName,
-    /// The target region.
     pub to: RegionName,
-    /// Every predicate.
     pub predicates: Vec<Predicate>,
-    /// The possible data loss.
     pub loss: Loss,
     /// The plan that would run.
     pub plan: Plan,

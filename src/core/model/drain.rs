@@ -24,13 +24,11 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Drain {
-    /// The region.
     pub region: RegionName,
     /// The approved rule change.
     pub rule: RuleId,
-    /// The requester.
+    /// The user who made the request.
     pub by: OperatorId,
-    /// The reason.
     pub reason: Option<String>,
     /// The approvers. Their approval covers each switchover of the drain.
     pub people: BTreeMap<OperatorId, Approval>,
@@ -42,7 +40,6 @@ pub struct Drain {
     pub until_wall: WallTime,
     /// The scopes that moved away and will return.
     pub left: BTreeSet<ScopeId>,
-    /// The current stage.
     pub stage: Stage,
 }
 
@@ -95,11 +92,10 @@ impl Drain {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = DrainMove))]
 pub struct Move {
-    /// The scope.
     pub scope: ScopeId,
     /// The target; absent if the scope stays.
     pub to: Option<RegionName>,
-    /// Why it stays.
+    /// The reason why the scope has no target.
     pub why: Option<String>,
     /// Whether the scope must stay because no other region may keep it.
     pub stays: bool,

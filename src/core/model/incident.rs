@@ -24,9 +24,9 @@ pub struct IncidentRecord {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenIncident {
-    /// See `ActiveIncident::subject`.
+    /// The affected region, venue or scope.
     pub subject: Name,
-    /// See `ActiveIncident::cause`.
+    /// The kind of fault, such as `region_lost` or `node_down`.
     pub cause: String,
     /// The cause in a few words.
     pub headline: String,
@@ -36,7 +36,6 @@ pub struct OpenIncident {
     pub action: String,
     /// The command line that performs `action`.
     pub command: Option<String>,
-    /// The affected scopes.
     pub scopes: Vec<ScopeId>,
     /// The time since the incident began.
     pub lasting: Millis,

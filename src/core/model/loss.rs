@@ -10,17 +10,16 @@ use std::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Loss {
-    /// Whether the loss is known.
     pub known: bool,
-    /// Records missing.
+    /// The number of missing records.
     pub records: u64,
-    /// Rows in them: candles of a warm scope, trades of a cold one.
+    /// The number of missing rows: candles of a warm scope, or trades of a cold one.
     pub rows: u64,
-    /// Seconds of data.
+    /// The time span that the missing records cover.
     pub span: Millis,
-    /// First missing record.
+    /// The sequence number of the first missing record.
     pub from_seq: u64,
-    /// Last missing record.
+    /// The sequence number of the last missing record.
     pub to_seq: u64,
     /// How long the holder may have kept writing after its last report. Those writes are unknown until it returns.
     /// Zero for a switchover.

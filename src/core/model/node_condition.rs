@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum NodeCondition {
-    /// Its disk went back to an earlier state, and it has not caught up yet.
+    /// The node's disk was restored to an earlier state, and the node has not caught up yet.
     Restored,
-    /// It has not applied what another node applied ten seconds ago.
+    /// The node has not applied an entry that another node applied ten seconds ago.
     Behind,
     /// It has lost the disk that it joined with, and must be replaced.
     Wiped,

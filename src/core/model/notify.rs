@@ -33,7 +33,7 @@ pub(crate) const RECEIPT_RETENTION: Millis = Millis::mins(120);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Notify {
-    /// By name, at most [`Notify::DRIVERS_MAX`].
+    /// The drivers by name; at most [`Notify::DRIVERS_MAX`].
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
     pub drivers: BTreeMap<Name, Driver>,
     /// The escalation levels. The first is notified immediately.
@@ -90,12 +90,12 @@ pub struct Driver {
 pub enum Way {
     /// POSTs the notice as JSON. Any 2xx status counts as delivered.
     Webhook {
-        /// `http` or `https`.
+        /// An `http` or `https` URL.
         url: String,
     },
     /// Sends an alert to Alertmanager's API version 2.
     Alertmanager {
-        /// Without `/api/v2/alerts`.
+        /// Alertmanager's base URL, without `/api/v2/alerts`.
         url: String,
     },
     /// Runs a program on the leader's host with the notice as JSON on standard input. Exit code 0 counts as
@@ -116,7 +116,6 @@ pub enum Way {
     },
     /// Posts a message to a Slack incoming webhook.
     Slack {
-        /// The webhook's address.
         url: String,
     },
 }
@@ -167,7 +166,7 @@ impl Way {
     }
 }
 
-/// The kind of event.
+/// The kind of event that a notice reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -234,12 +233,10 @@ impl fmt::Display for Event {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NoticeKey {
-    /// `P-3`, a region, a scope.
+    /// The object of the notice: a promotion such as `P-3`, a region or a scope.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub subject: Name,
-    /// The event.
     pub event: Event,
-    /// The time.
     pub at: LogTime,
 }
 
@@ -260,9 +257,7 @@ impl fmt::Display for NoticeKey {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CallKey {
-    /// The notice.
     pub notice: NoticeKey,
-    /// The driver.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub driver: Name,
 }
@@ -271,7 +266,7 @@ pub struct CallKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Receipt {
-    /// The delivery.
+    /// The notice and the driver.
     pub call: CallKey,
     /// The time of the result.
     pub at: Stamp,
@@ -316,7 +311,6 @@ pub struct Notice {
     pub at: Stamp,
     /// Whether the notice calls for action, and so pages.
     pub urgent: bool,
-    /// The affected scope, if any.
     pub scope: Option<ScopeId>,
     /// A one-sentence description of the event.
     pub summary: String,
@@ -399,7 +393,6 @@ pub struct OnSilence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Lead {
-    /// The region.
     pub region: RegionName,
     /// The previous region.
     pub from: Option<RegionName>,

@@ -8,7 +8,7 @@ use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The eleven steps, in their order.
+/// The steps of a promotion, in execution order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -27,7 +27,7 @@ pub enum Step {
     Grant,
     /// The candidate writes.
     Activate,
-    /// Caches drop what the old epoch filled.
+    /// Caches drop the entries that were read under the old epoch.
     InvalidateCaches,
     /// Traffic drivers redirect clients.
     Redirect,
@@ -94,13 +94,9 @@ impl fmt::Display for Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Plan {
-    /// The scope.
     pub scope: ScopeId,
-    /// The kind of promotion.
     pub kind: Kind,
-    /// The source region.
     pub from: RegionName,
-    /// The target region.
     pub to: RegionName,
     /// The steps. A failover has no `drain` step.
     pub steps: Vec<Step>,
@@ -108,7 +104,7 @@ pub struct Plan {
     pub sinks: Vec<RegionName>,
     /// The number of sinks that must be sealed.
     pub sinks_needed: u32,
-    /// Names the policy that it was planned under.
+    /// A fingerprint of the scope's policy at the time of planning.
     pub policy_version: u64,
 }
 

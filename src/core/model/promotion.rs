@@ -53,7 +53,7 @@ crate::types::text::text_serde!(PromotionId);
 pub enum Kind {
     /// The old primary is reachable. Nothing is lost, or the promotion is rolled back.
     Switchover,
-    /// The holder is gone; the candidate's gap is known and small.
+    /// The holder is lost, and the data that the target lacks is known and small.
     Failover,
     /// The holder is gone or unhealthy and the gap is large, old or unknown.
     Emergency,
@@ -101,19 +101,15 @@ impl FromStr for Kind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BoundFacts {
-    /// The scope's assignment version.
     pub assignment_version: u64,
-    /// The source region.
     pub from: RegionName,
-    /// The target region.
     pub to: RegionName,
-    /// The kind of promotion.
     pub kind: Kind,
     /// Hash of the plan: steps, sinks, policy version.
     pub plan: Hash,
     /// The verdict, not the value, of each hard predicate.
     pub verdicts: BTreeMap<PredicateName, Verdict>,
-    /// The most that may be lost.
+    /// The largest data loss that the approvals accept.
     pub loss_ceiling: Loss,
 }
 
@@ -121,7 +117,6 @@ pub struct BoundFacts {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Difference {
-    /// The field.
     pub field: String,
     /// The approved value.
     pub bound: String,
@@ -164,7 +159,6 @@ impl BoundFacts {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Approval {
-    /// The time.
     pub at: Stamp,
     /// The reason, if one was given.
     pub reason: Option<String>,
@@ -181,11 +175,11 @@ pub enum State {
     Waiting,
     /// Approved; its steps are running.
     Running,
-    /// Ended.
+    /// Finished, with this outcome.
     Ended(Outcome),
 }
 
-/// The outcome.
+/// The way in which a request ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -195,7 +189,6 @@ pub enum Outcome {
     Done,
     /// Undone before the grant; the old holder resumes or the scope is vacant.
     RolledBack {
-        /// The reason.
         why: String,
     },
     /// Another promotion replaced it.
@@ -205,14 +198,11 @@ pub enum Outcome {
     },
     /// An approver denied it.
     Denied {
-        /// The user.
         by: OperatorId,
-        /// The reason.
         why: String,
     },
     /// Its requester or an approver withdrew it.
     Cancelled {
-        /// The user.
         by: Actor,
     },
     /// It was not approved in time.
@@ -249,7 +239,7 @@ impl Outcome {
 pub enum StepState {
     /// Not started.
     Pending,
-    /// Running.
+    /// The step is in progress.
     Started,
     /// Finished.
     Done {
@@ -258,12 +248,10 @@ pub enum StepState {
     },
     /// Skipped because there was nothing to do.
     Skipped {
-        /// The reason.
         why: String,
     },
     /// Failed permanently.
     Failed {
-        /// The reason.
         why: String,
     },
 }
@@ -272,15 +260,11 @@ pub enum StepState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StepRecord {
-    /// The step.
     pub step: Step,
     /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// The state.
     pub state: StepState,
-    /// When it began.
     pub started: Option<Stamp>,
-    /// When it ended.
     pub ended: Option<Stamp>,
 }
 
@@ -295,27 +279,21 @@ pub struct Measured {
     pub move_ms: Option<u64>,
     /// The number of lost records. Known once every unreached region has returned and reported its forks.
     pub lost_records: Option<u64>,
-    /// Rows in them.
+    /// The number of rows in the lost records.
     pub lost_rows: Option<u64>,
 }
 
-/// A promotion.
+/// A requested, running or ended move of a scope to a region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Promotion {
-    /// The id.
     pub id: PromotionId,
-    /// The kind of promotion.
     pub kind: Kind,
-    /// The scope.
     pub scope: ScopeId,
-    /// The source region.
     pub from: RegionName,
-    /// The target region.
     pub to: RegionName,
-    /// The requester.
     pub requester: Actor,
-    /// The reason; `none given` if a script gave none.
+    /// The requester's reason, if one was given.
     pub reason: Option<String>,
     /// The time of the request.
     pub opened: Stamp,
@@ -325,7 +303,6 @@ pub struct Promotion {
     pub expires_wall: WallTime,
     /// The facts that approvals are bound to. A change to any of them voids the approvals.
     pub bound: BoundFacts,
-    /// The plan.
     pub plan: Plan,
     /// Hash of the evidence (predicates with their values) at the request.
     pub evidence: Hash,
@@ -333,17 +310,15 @@ pub struct Promotion {
     pub people_needed: u32,
     /// The approvals. A user's own request counts as one.
     pub approvals: BTreeMap<OperatorId, Approval>,
-    /// The state.
     pub state: State,
     /// The time of the first delivered notification.
     pub rung: Option<Stamp>,
     /// The time of the last needed approval.
     pub agreed: Option<Stamp>,
-    /// Its reserved token.
+    /// The token that was reserved for the promotion.
     pub token: Option<Token>,
     /// The session that will hold the lease.
     pub candidate: Option<SessionKey>,
-    /// Its steps.
     pub steps: Vec<StepRecord>,
     /// The barrier of a switchover, once sealed.
     pub barrier: Option<Position>,
@@ -353,9 +328,7 @@ pub struct Promotion {
     pub unsealed: Vec<RegionName>,
     /// The latest estimate of the possible loss.
     pub loss: Loss,
-    /// Measurements of a promotion.
     pub measured: Measured,
-    /// When it ended.
     pub ended: Option<Stamp>,
 }
 

@@ -93,9 +93,9 @@ pub struct Order {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReconcileResult {
-    /// Which order.
+    /// The id of the merge order.
     pub order: u64,
-    /// The result of a merge order.
+    /// Whether the merge succeeded, with its counts or the cause of its failure.
     pub end: End,
 }
 
@@ -116,7 +116,6 @@ pub enum End {
     },
     /// Nothing was changed.
     Failed {
-        /// The reason.
         why: String,
     },
 }
@@ -136,15 +135,12 @@ impl fmt::Display for End {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Reconciliation {
-    /// The scope.
     pub scope: ScopeId,
-    /// An order for a scope's holder to merge forks.
+    /// The order that was sent to the scope's holder.
     pub order: Order,
-    /// The requester.
+    /// The user who made the request.
     pub by: OperatorId,
-    /// The reason.
     pub reason: String,
-    /// The time.
     pub at: Stamp,
     /// The result and its time; absent while the order waits for the holder.
     pub ended: Option<(End, Stamp)>,

@@ -139,7 +139,7 @@ pub struct Clock {
 pub struct RequestKey {
     /// The certificate's identity.
     pub identity: String,
-    /// The `Idempotency-Key` it chose.
+    /// The `Idempotency-Key` that the sender chose.
     pub key: String,
 }
 
@@ -147,13 +147,11 @@ pub struct RequestKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Request {
-    /// The sender and key.
     pub key: RequestKey,
     /// The hash of the command. The same key with another body is refused.
     pub command: crate::types::position::Hash,
-    /// The log index that carried it.
+    /// The index of the log entry that contained the request.
     pub index: u64,
-    /// The time.
     pub at: Stamp,
     /// The stored response.
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
@@ -164,9 +162,7 @@ pub struct Request {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Review {
-    /// The id.
     pub id: u64,
-    /// The scope it is about.
     pub scope: ScopeId,
     /// A description of the conflict, without data values.
     pub what: String,

@@ -18,28 +18,24 @@ pub enum Refusal {
     /// The cluster is not initialized.
     #[error("the cluster has not been founded; run: cryptorun cluster init")]
     NotFounded,
-    /// The cluster is already initialized.
+    /// The cluster is already initialized, with this id.
     #[error("the cluster was founded before, as {id}")]
     AlreadyFounded {
-        /// Its id.
         id: crate::model::config::ClusterId,
     },
     /// The session does not exist, or has expired and was removed.
     #[error("no session {session}; open a new one")]
     NoSession {
-        /// The session.
         session: String,
     },
     /// A newer boot of the same worker has opened a session.
     #[error("session {session} is barred: a newer start of the same worker has a session")]
     Barred {
-        /// The session.
         session: String,
     },
     /// The session expired before this renewal.
     #[error("session {session} ran out; open a new one")]
     Expired {
-        /// The session.
         session: String,
     },
     /// The renewal is not the next one.
@@ -53,27 +49,22 @@ pub enum Refusal {
     /// No such scope.
     #[error("no scope {scope}; known: {known}")]
     NoScope {
-        /// The scope.
         scope: ScopeId,
-        /// The existing scopes.
+        /// The configured scopes, separated by commas.
         known: String,
     },
     /// No such region in the scope.
     #[error("{region} keeps no copy of {scope}; its regions: {members}")]
     NotAMember {
-        /// The region.
         region: RegionName,
-        /// The scope.
         scope: ScopeId,
-        /// Its regions.
+        /// The scope's member regions, separated by commas.
         members: String,
     },
     /// Data of this scope may not leave a region.
     #[error("{scope} cannot move to {to}: its data stays in {home}")]
     Residency {
-        /// The scope.
         scope: ScopeId,
-        /// The target region.
         to: RegionName,
         /// The region that the data must stay in.
         home: RegionName,
@@ -83,29 +74,24 @@ pub enum Refusal {
     NotTheHolder {
         /// The region named in the request.
         from: RegionName,
-        /// The scope.
         scope: ScopeId,
-        /// The actual holder.
+        /// The region that holds the scope.
         holder: RegionName,
         /// The holder's epoch.
         epoch: u64,
-        /// ` (14:02:31Z, P-2)`.
+        /// The time and promotion of the holder's grant, formatted as ` (14:02:31Z, P-2)`.
         detail: String,
     },
     /// The target already holds the scope.
     #[error("{to} holds {scope} already")]
     AlreadyThere {
-        /// The region.
         to: RegionName,
-        /// The scope.
         scope: ScopeId,
     },
     /// The lease has not expired.
     #[error("{scope} is held by {holder} until {until}")]
     LeaseHeld {
-        /// The scope.
         scope: ScopeId,
-        /// The session.
         holder: String,
         /// The log time at which it expires unless it is renewed.
         until: LogTime,
@@ -113,27 +99,22 @@ pub enum Refusal {
     /// The token is not the current one.
     #[error("token {shown} does not count for {scope}; the current one is {current}")]
     WrongToken {
-        /// The scope.
         scope: ScopeId,
         /// The token in the request.
         shown: Token,
-        /// The current token.
         current: Token,
     },
     /// Another promotion is past its point of reservation.
     #[error("{promotion} is moving {scope}")]
     Moving {
-        /// The scope.
         scope: ScopeId,
-        /// The promotion.
         promotion: PromotionId,
     },
     /// The scope is not in a phase that allows this.
     #[error("{scope} is {phase}; this needs {needs}")]
     WrongPhase {
-        /// The scope.
         scope: ScopeId,
-        /// The phase it is in.
+        /// The scope's current phase.
         phase: String,
         /// The required phase.
         needs: String,
@@ -141,37 +122,32 @@ pub enum Refusal {
     /// A request of the same kind is already waiting.
     #[error("{promotion} asks for the same already")]
     AlreadyAsked {
-        /// The promotion.
         promotion: PromotionId,
     },
     /// Required sinks have not confirmed the seal.
     #[error("{scope}: sinks not sealed yet: {missing}")]
     NotSealed {
-        /// The scope.
         scope: ScopeId,
-        /// Their regions.
+        /// The regions of the unsealed sinks, separated by commas.
         missing: String,
     },
     /// The candidate lacks what a sealed sink holds.
     #[error("the candidate stands at {has} and must have {needs} first")]
     TailMissing {
-        /// The candidate's end.
+        /// The sequence number of the candidate's last record.
         has: u64,
-        /// The sealed end.
+        /// The sequence number of the sealed sinks' last record.
         needs: u64,
     },
     /// No live session of a worker in the region.
     #[error("no worker with a live session in {region} for {scope}")]
     NoCandidate {
-        /// The region.
         region: RegionName,
-        /// The scope.
         scope: ScopeId,
     },
     /// The limit of unapproved regrants is reached.
     #[error("{scope} was regranted {count} times within the window; it takes a person now")]
     RegrantLimit {
-        /// The scope.
         scope: ScopeId,
         /// The number of regrants.
         count: u32,
@@ -179,35 +155,27 @@ pub enum Refusal {
     /// A hard predicate failed.
     #[error("{kind} of {scope} to {to} is refused: {}", describe_blocking(.predicates, Predicate::to_string))]
     Predicates {
-        /// The kind of promotion.
         kind: Kind,
-        /// The scope.
         scope: ScopeId,
-        /// The target region.
         to: RegionName,
-        /// All predicates.
         predicates: Vec<Predicate>,
     },
     /// No such promotion.
     #[error("no promotion {promotion}")]
     NoPromotion {
-        /// The promotion.
         promotion: PromotionId,
     },
     /// The promotion has ended.
     #[error("{promotion} is over: {outcome}")]
     Ended {
-        /// The promotion.
         promotion: PromotionId,
-        /// The outcome.
         outcome: String,
     },
     /// The promotion has passed the step at which this was possible.
     #[error("{promotion} is past {step}; {hint}")]
     TooLate {
-        /// The promotion.
         promotion: PromotionId,
-        /// The step it has passed.
+        /// The step that the promotion has passed.
         step: String,
         /// The suggested alternative.
         hint: String,
@@ -215,7 +183,6 @@ pub enum Refusal {
     /// The approved facts have changed.
     #[error("{promotion} is void: {}", describe_differences(.differences))]
     Void {
-        /// The promotion.
         promotion: PromotionId,
         /// The facts that changed.
         differences: Vec<Difference>,
@@ -231,35 +198,29 @@ pub enum Refusal {
     /// This user has already approved.
     #[error("{operator} stands behind {promotion} already; it needs another person")]
     SamePerson {
-        /// The user.
         operator: OperatorId,
-        /// The promotion.
         promotion: PromotionId,
     },
     /// The user lacks the required role.
     #[error("{who} is not {role} for this; ask an admin for the role")]
     NotAllowed {
-        /// The user.
         who: String,
-        /// The required role.
         role: Role,
     },
     /// A reason is needed.
     #[error("{what} needs a reason: --reason \"…\"")]
     ReasonMissing {
-        /// The operation.
+        /// The operation that needs a reason.
         what: String,
     },
     /// The scope is paused.
     #[error("{scope} is paused by {owner} until {until}: {reason}")]
     Paused {
-        /// The scope.
         scope: ScopeId,
         /// The user who paused the scope.
         owner: String,
-        /// The reason.
         reason: String,
-        /// The end.
+        /// The end of the pause.
         until: WallTime,
     },
     /// The controller's daily budget is used up.
@@ -267,7 +228,6 @@ pub enum Refusal {
         "the controller has acted {acted} times today in {scope}; it leaves the next to people"
     )]
     Budget {
-        /// The scope.
         scope: ScopeId,
         /// The number of automatic promotions.
         acted: u32,
@@ -275,15 +235,12 @@ pub enum Refusal {
     /// The promotion is at another step.
     #[error("{promotion} is not at {step}")]
     NotAtStep {
-        /// The promotion.
         promotion: PromotionId,
-        /// The step.
         step: String,
     },
     /// The idempotency key was used for something else.
     #[error("idempotency key {key} was used for another request")]
     KeyReused {
-        /// The key.
         key: String,
     },
     /// The cluster's version does not have this command yet.
@@ -297,29 +254,23 @@ pub enum Refusal {
     /// No such rule change.
     #[error("no rule change {rule}")]
     NoRule {
-        /// The rule change.
         rule: RuleId,
     },
     /// The rule change has ended.
     #[error("{rule} is over: {outcome}")]
     RuleEnded {
-        /// The rule change.
         rule: RuleId,
-        /// The outcome.
         outcome: String,
     },
     /// This user has already approved.
     #[error("{operator} stands behind {rule} already; it needs another person")]
     SamePersonRule {
-        /// The user.
         operator: OperatorId,
-        /// The rule change.
         rule: RuleId,
     },
     /// Another change of the same kind waits.
     #[error("{rule} asks for a change of that kind already")]
     RuleWaits {
-        /// The rule change.
         rule: RuleId,
     },
     /// The cluster was restored, and the restore is not approved yet.
@@ -344,13 +295,12 @@ pub enum Refusal {
         "{scope}: {region} has {records} records that {candidate} lacks; ask for a failover to {region}"
     )]
     NotFurthest {
-        /// The scope.
         scope: ScopeId,
         /// The assigned region.
         candidate: RegionName,
         /// The region with more data.
         region: RegionName,
-        /// The difference in records.
+        /// The number of records that the assigned region lacks.
         records: u64,
     },
     /// A value out of its bounds.
@@ -364,7 +314,6 @@ pub enum Refusal {
     /// Another process with this worker's certificate has a session, and may have stopped.
     #[error("worker {worker} at {address} still has a session; waiting for it to expire")]
     SessionOpen {
-        /// The worker's id.
         worker: String,
         /// The other process's API address.
         address: String,
@@ -375,7 +324,6 @@ pub enum Refusal {
          them, or issue a certificate with another worker id"
     )]
     DuplicateWorker {
-        /// The worker's id.
         worker: String,
         /// The other process's API address.
         address: String,
@@ -385,9 +333,7 @@ pub enum Refusal {
         "service {service} may not hold {scope}; add it to that scope's `services` in cluster.yaml"
     )]
     NotGranted {
-        /// The service's name.
         service: String,
-        /// The scope.
         scope: ScopeId,
     },
 }

@@ -21,19 +21,17 @@ use std::str::FromStr;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkerReport {
-    /// Each scope it has a sink of.
+    /// The status of each scope of which the worker stores a copy.
     pub scopes: BTreeMap<ScopeId, ScopeReport>,
-    /// Its disk.
     pub disk: DiskState,
     /// Offset of its wall clock against the cluster's time, in milliseconds; positive is ahead.
     pub clock_offset_ms: i64,
     /// The uncertainty of that offset, in milliseconds.
     pub clock_within_ms: u64,
-    /// Bytes waiting in its durable queue.
+    /// The number of bytes in the worker's event log.
     pub queue_bytes: u64,
-    /// The number of fsyncs of that queue since start.
+    /// The number of fsyncs of the event log since the worker started.
     pub queue_syncs: u64,
-    /// Its venue feeds.
     pub feeds: BTreeMap<String, FeedState>,
     /// When data of each region's primary last arrived, as milliseconds before this report.
     pub arrived_ago: BTreeMap<RegionName, Millis>,
@@ -47,36 +45,35 @@ pub struct WorkerReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeReport {
-    /// The worker's role in the scope.
     pub role: Role,
-    /// The directive it obeys: the log index that set it.
+    /// The `rev` of the directive that the worker follows.
     pub rev: u64,
-    /// The token it writes or follows under.
+    /// The token under which the worker writes or replicates.
     pub token: Token,
     /// The highest token its sink has stored.
     pub highest: Token,
-    /// The end of its chain.
+    /// The position of the sink's last record.
     pub end: Position,
-    /// Rows in the chain up to there.
+    /// The number of rows in the chain up to `end`.
     pub rows: u64,
     /// The seal time of the last record, by the writer's wall clock.
     pub sealed_at: WallTime,
     /// The latest time up to which one of its sources is proven. Below cluster version 5, all input up to this time
     /// has been processed.
     pub watermark: WallTime,
-    /// Ahead of `watermark` by as much as the holder's next batch is overdue.
+    /// `watermark` plus the time by which the holder's next batch is overdue.
     pub input: WallTime,
     /// The response to a seal: the sink rejects tokens below `token`.
     pub sealed: Option<Sealed>,
     /// The barrier at which the holder stopped.
     pub barrier: Option<Position>,
-    /// Records cut off and kept.
+    /// The sink's forks: records that a later epoch does not include.
     pub forks: Vec<Fork>,
-    /// Checks of its data, by name.
+    /// The results of the copy's validation checks, by name.
     pub checks: BTreeMap<String, Verdict>,
-    /// First visible write under `token`, by its wall clock, once there was one.
+    /// The wall-clock time of the first visible write under `token`, if there was one.
     pub first_visible: Option<WallTime>,
-    /// Last visible write, by its wall clock.
+    /// The wall-clock time of the last visible write.
     pub last_visible: Option<WallTime>,
     /// The result of the last merge order.
     pub carried: Option<ReconcileResult>,
@@ -100,25 +97,25 @@ impl ScopeReport {
 pub struct Sealed {
     /// The sink rejects tokens below this one.
     pub token: Token,
-    /// Its last record.
+    /// The position of the sink's last record.
     pub end: Position,
 }
 
-/// Records of an earlier token beyond where the next epoch starts: kept, counted, never served.
+/// Records that an earlier holder wrote beyond the start of the next epoch. They are kept and counted, but never served.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Fork {
-    /// Its name: `warm-global-0.3-us-west-2`.
+    /// The fork's name, such as `warm-global-0.3-us-west-2`.
     pub name: String,
-    /// The token they were written under.
+    /// The fencing token under which the fork's records were written.
     pub token: Token,
-    /// First record's number.
+    /// The sequence number of the first record.
     pub from_seq: u64,
-    /// Last record's number.
+    /// The sequence number of the last record.
     pub to_seq: u64,
-    /// Rows in them.
+    /// The number of rows in these records.
     pub rows: u64,
-    /// Bytes kept.
+    /// The size of the fork on disk.
     pub bytes: u64,
 }
 
@@ -150,7 +147,7 @@ pub enum DiskState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FeedState {
-    /// Data frames arrive and verify.
+    /// Whether data frames arrive and pass verification.
     pub live: bool,
     /// Frames since start.
     pub frames: u64,
@@ -172,19 +169,18 @@ pub struct FeedState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RegionReport {
-    /// Its wall clock when it wrote this.
+    /// The node's wall-clock time when it wrote the report.
     pub wall: WallTime,
-    /// Control path: its node to the other regions' nodes.
+    /// The network paths from this region's node to the other regions' nodes.
     pub control: BTreeMap<RegionName, Path>,
-    /// Data path: its workers to the other regions' workers.
+    /// The network paths from this region's workers to the other regions' workers.
     pub data: BTreeMap<RegionName, Path>,
     /// How long ago data of a region last arrived at its workers.
     pub arrived_ago: BTreeMap<RegionName, Millis>,
-    /// Its venue feeds, the best of its workers.
+    /// The state of each venue's feed, from the worker that receives it best.
     pub feeds: BTreeMap<String, FeedState>,
     /// The counts of its API responses over the last 60 s.
     pub answers: Answers,
-    /// Its disk.
     pub disk: DiskState,
     /// The regions that each other node can reach, from its last probe response.
     pub hears: BTreeMap<RegionName, BTreeSet<RegionName>>,
@@ -214,9 +210,9 @@ impl RegionReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Answers {
-    /// All responses.
+    /// The number of responses, including errors.
     pub all: u64,
-    /// Server errors.
+    /// The number of responses with a server error.
     pub errors: u64,
 }
 

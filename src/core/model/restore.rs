@@ -74,13 +74,12 @@ pub struct Finish {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeAddress {
-    /// The region.
     pub region: RegionName,
     /// The node's number.
     pub node: u64,
-    /// Its Raft address, `host:port`.
+    /// The node's Raft address, `host:port`.
     pub raft: String,
-    /// Its admin API, `host:port`.
+    /// The address of the node's admin API, `host:port`.
     pub api: String,
 }
 

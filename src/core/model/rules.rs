@@ -47,9 +47,7 @@ crate::types::text::text_serde!(RuleId);
 pub enum Change {
     /// Finalises an upgrade. Older programs can no longer join.
     ClusterVersion {
-        /// The old value.
         from: u32,
-        /// The new value.
         to: u32,
     },
     /// Allows a restored cluster to grant leases.
@@ -58,23 +56,19 @@ pub enum Change {
         from: ClusterId,
         /// Hash of the backup.
         backup: Hash,
-        /// When it was taken.
+        /// The time at which the backup was taken.
         taken: Stamp,
     },
     /// Drains a region. Its scopes move away and return when the drain ends.
     Drain {
-        /// The region.
         region: RegionName,
         /// The maximum duration.
         span: Millis,
     },
     /// Schedules a switchover.
     Switchover {
-        /// The scope.
         scope: ScopeId,
-        /// The target region.
         to: RegionName,
-        /// The time.
         at: WallTime,
     },
     /// Changes the configuration.
@@ -135,11 +129,11 @@ impl fmt::Display for Change {
 pub enum State {
     /// Waiting for approvals.
     Waiting,
-    /// Ended.
+    /// Finished, with this outcome.
     Ended(Outcome),
 }
 
-/// The outcome.
+/// The way in which a request ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -149,21 +143,17 @@ pub enum Outcome {
     Applied,
     /// An approver denied it.
     Denied {
-        /// The user.
         by: OperatorId,
-        /// The reason.
         why: String,
     },
     /// It was withdrawn.
     Cancelled {
-        /// The user.
         by: OperatorId,
     },
     /// It was not approved in time.
     Expired,
     /// The change no longer fits the cluster's state.
     Void {
-        /// The reason.
         why: String,
     },
 }
@@ -195,13 +185,10 @@ impl fmt::Display for Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleChange {
-    /// The id.
     pub id: RuleId,
-    /// The requested change.
     pub change: Change,
     /// The requester. A user's own request counts as an approval.
     pub requester: Actor,
-    /// The reason.
     pub reason: Option<String>,
     /// The time of the request.
     pub opened: Stamp,
@@ -209,11 +196,8 @@ pub struct RuleChange {
     pub expires: Option<(LogTime, WallTime)>,
     /// The number of distinct approvers needed.
     pub people_needed: u32,
-    /// The approvals.
     pub approvals: BTreeMap<OperatorId, Approval>,
-    /// The state.
     pub state: State,
-    /// When it ended.
     pub ended: Option<Stamp>,
 }
 

@@ -22,19 +22,16 @@ pub const SCHEDULE_AHEAD_MAX: Millis = Millis::mins(7 * 24 * 60);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Scheduled {
-    /// The scope.
     pub scope: ScopeId,
-    /// The target region.
     pub to: RegionName,
-    /// When, by the leader's wall clock.
+    /// The scheduled time, by the leader's wall clock.
     pub at: WallTime,
     /// The approved rule change.
     pub rule: RuleId,
-    /// The requester.
+    /// The user who made the request.
     pub by: OperatorId,
-    /// The reason.
     pub reason: Option<String>,
-    /// The approvers.
+    /// The approvals, by user.
     pub people: BTreeMap<OperatorId, Approval>,
     /// The time at which the attempts were abandoned.
     pub missed: Option<Stamp>,

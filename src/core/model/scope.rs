@@ -118,7 +118,7 @@ crate::types::text::text_serde!(ScopeId);
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Mode {
-    /// Reports what it would do.
+    /// The controller only reports the action that it would take.
     Observe,
     /// Opens a request and waits for approvals.
     Approve,
@@ -152,7 +152,7 @@ pub enum Phase {
     Sealing,
     /// The holder has the lease and a check failed; it serves read-only.
     Degraded {
-        /// The check.
+        /// The failed check and its cause.
         why: String,
     },
 }
@@ -169,7 +169,7 @@ impl fmt::Display for Phase {
     }
 }
 
-/// The worker's role in the scope.
+/// The role of a worker in one scope.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -225,7 +225,7 @@ impl fmt::Display for PartitionWrites {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopePolicy {
-    /// The region assigned at first.
+    /// The region to which the scope is initially assigned.
     pub primary: RegionName,
     /// The regions that keep a sink of it, the primary among them.
     pub members: Vec<RegionName>,
@@ -294,11 +294,9 @@ pub enum Withheld {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Epoch {
-    /// The token.
     pub token: Token,
-    /// The region.
     pub region: RegionName,
-    /// The position its first record follows. What an earlier token holds beyond it is a fork.
+    /// The position after which the epoch's first record is written. Records of an earlier token beyond it are a fork.
     pub start: Position,
     /// When it was granted.
     pub at: Stamp,
@@ -337,9 +335,8 @@ impl Reservation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Pause {
-    /// The requester.
+    /// The user who made the request.
     pub owner: String,
-    /// The reason.
     pub reason: String,
     /// When it began.
     pub at: Stamp,
@@ -383,7 +380,6 @@ pub struct Scope {
     pub reservation: Option<Reservation>,
     /// The approved promotion that is moving the scope, if any.
     pub moving: Option<PromotionId>,
-    /// The maintenance pause, if any.
     pub pause: Option<Pause>,
     /// The times of the latest regrants, oldest first.
     pub regrants: Vec<LogTime>,

@@ -82,7 +82,7 @@ crate::types::text::text_serde!(SessionKey);
 pub struct WorkerAddresses {
     /// HTTP API, `host:port`.
     pub api: String,
-    /// Bulk data, `host:port`.
+    /// The address for replication between workers, `host:port`.
     pub data: String,
 }
 

@@ -46,7 +46,6 @@ pub enum SloUnit {
 pub struct Thresholds {
     /// The tier that the objective applies to, or `None` for all tiers.
     pub tier: Option<Tier>,
-    /// The display name.
     pub name: &'static str,
     /// The unit of `target`, `warning` and `critical`.
     pub unit: SloUnit,

@@ -11,19 +11,19 @@ use std::fmt;
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ComparedTrades {
-    /// The other region.
+    /// The regions that were compared with.
     pub with: Vec<RegionName>,
-    /// Trades that the region had.
+    /// The number of the reporting region's trades that were compared.
     pub compared: u64,
-    /// Trades that it lacked, and has now.
+    /// The number of missing trades that the reporting region received.
     pub received: u64,
-    /// Trades that others lacked, and have now.
+    /// The number of trades that other regions lacked and were sent.
     pub sent: u64,
     /// The bytes transferred.
     pub bytes: u64,
     /// Trades that differed between regions.
     pub conflicts: u64,
-    /// The first of those; at most [`ComparedTrades::NAMED_MAX`].
+    /// Descriptions of the first conflicts; at most [`ComparedTrades::NAMED_MAX`].
     pub named: Vec<String>,
 }
 

@@ -75,11 +75,10 @@ impl fmt::Display for Role {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Grant {
-    /// The role.
     pub role: Role,
-    /// Only for this tier.
+    /// The tier to which the role is limited, if any.
     pub tier: Option<Tier>,
-    /// Only for promotions whose target is this region.
+    /// The target region of the promotions to which the role is limited, if any.
     pub region: Option<RegionName>,
 }
 
@@ -131,7 +130,6 @@ impl Person {
 pub struct PeopleTable {
     /// The version of the configuration that it was taken from.
     pub version: u64,
-    /// The users.
     pub people: BTreeMap<OperatorId, Person>,
 }
 
@@ -157,13 +155,13 @@ pub enum Actor {
     Person(OperatorId),
     /// A service with a certificate.
     Service(String),
-    /// A worker.
+    /// A worker, by its name.
     Worker(String),
     /// A control-plane node.
     Node(u64),
     /// The failover controller on the leader.
     Controller,
-    /// An expiry.
+    /// The passage of time, such as an expiry.
     Time,
 }
 

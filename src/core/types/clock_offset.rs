@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Offset {
-    /// In milliseconds.
     pub ms: i64,
     /// The uncertainty in milliseconds: half a round trip.
     pub within_ms: u64,

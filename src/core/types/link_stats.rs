@@ -52,7 +52,7 @@ impl fmt::Display for Reach {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Path {
-    /// Whether the peer responds now.
+    /// Whether the peer responds now, with its round-trip time or downtime.
     pub reach: Reach,
     /// The shortest round trip of the last [`WINDOW`], in microseconds. Zero if no probe returned.
     pub usual_us: u64,

@@ -73,13 +73,13 @@ impl<'de> Deserialize<'de> for Hash {
     }
 }
 
-/// The end of a chain: `seq` records, of which the last hashes to `hash`. Zero records: all zero.
+/// The end of a hash chain. For an empty chain, both fields are zero.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Position {
-    /// How many records the chain holds; the last one's number, counted from one.
+    /// The number of records in the chain, which is also the sequence number of the last one.
     pub seq: u64,
     /// Hash of the last record, chained over all before it.
     pub hash: self::Hash,

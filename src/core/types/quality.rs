@@ -8,13 +8,13 @@ use std::fmt;
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Quality {
-    /// The next trade id or the venue's own answer shows that every trade is there.
+    /// Consecutive trade ids or the venue's own history prove that no trade is missing.
     Proven,
     /// Received, and not proven yet.
     Provisional,
     /// Not recorded, withheld, or being repaired.
     Unknown,
-    /// No region and no venue has some of its trades.
+    /// Some trades of the span cannot be recovered from any region or venue.
     Lost,
 }
 

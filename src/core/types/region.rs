@@ -110,14 +110,14 @@ pub enum Link {
     Connected,
     /// Cut off. Local ingestion continues, and its writes are marked for review.
     Isolated {
-        /// When the cluster noticed.
+        /// The time at which the cluster detected the isolation.
         since: crate::types::time::LogTime,
     },
     /// Reconnected. Promotions to the region are blocked until its queues have drained.
     Reconciling {
         /// The number of queued records.
         queued: u64,
-        /// When `queued` last fell; ten minutes without progress make it isolated again.
+        /// The time at which `queued` last fell. After ten minutes without progress, the region counts as isolated again.
         progress: crate::types::time::LogTime,
     },
 }

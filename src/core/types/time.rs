@@ -60,7 +60,7 @@ impl fmt::Display for Millis {
     }
 }
 
-/// Elapsed time as the log counts it, in milliseconds since the cluster was founded.
+/// Elapsed time that only committed log entries advance, in milliseconds since the cluster was initialized.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -88,7 +88,7 @@ impl fmt::Display for LogTime {
     }
 }
 
-/// Wall-clock time in milliseconds since the Unix epoch. May jump; for people and for refusing.
+/// Wall-clock time in milliseconds since the Unix epoch. It may jump, so it can deny a permission but never extend one.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -257,9 +257,7 @@ pub struct Timing {
     pub profile: Profile,
     /// Raft heartbeat.
     pub heartbeat: Millis,
-    /// Shortest election timeout.
     pub election_min: Millis,
-    /// Longest election timeout.
     pub election_max: Millis,
     /// Lease time to live.
     pub ttl: Millis,

@@ -13,25 +13,23 @@ use serde::{Deserialize, Serialize};
 pub struct Backup {
     /// The backup format version.
     pub format: u32,
-    /// The cluster's name.
     pub cluster: String,
-    /// Its id.
     pub id: ClusterId,
-    /// `cluster_version`.
+    /// The cluster version.
     pub version: u32,
-    /// First half of its tokens.
+    /// The first part of the cluster's fencing tokens.
     pub incarnation: u32,
-    /// Last log entry in it.
+    /// The index of the last log entry in the backup.
     pub index: u64,
     /// The last entry known to be committed. It is below `index` only in a backup of a single node.
     pub committed: u64,
-    /// When it was taken, by the log.
+    /// The timestamp of the last log entry in the backup.
     pub taken: Stamp,
     /// The backup's header in base64: cluster, clock, and the audit's head and marks.
     pub begin: Vec<String>,
     /// The records in base64.
     pub records: Vec<String>,
-    /// Where its audit begins: see `AuditPage`.
+    /// The last audit entry removed by retention. The chain continues from it.
     pub start: Position,
     /// The newest audit entries, oldest first.
     pub audit: Vec<AuditEntry>,

@@ -16,15 +16,13 @@ pub struct ClusterStatus {
     pub at: ReadAt,
     /// The cluster id, once initialized.
     pub id: Option<ClusterId>,
-    /// `cluster_version`.
+    /// The cluster version.
     pub version: u32,
-    /// First half of every token.
+    /// The first part of every fencing token. Each restore raises it.
     pub incarnation: u32,
-    /// Members.
     pub members: Vec<Member>,
-    /// Timings in force.
+    /// The current timings of leases and elections.
     pub timing: Option<Timing>,
-    /// Configuration version.
     pub config_version: u64,
     /// Chained hash of the state at `at.index`, to compare between nodes.
     pub state_hash: Hash,
@@ -34,13 +32,9 @@ pub struct ClusterStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Member {
-    /// Node id.
     pub node: u64,
-    /// Its region.
     pub region: RegionName,
-    /// Whether it votes.
     pub voter: bool,
-    /// Whether it leads.
     pub leader: bool,
     /// Highest index known to be on its disk, as the leader sees it.
     pub matched: Option<u64>,
@@ -55,7 +49,6 @@ pub struct Member {
 pub struct InitRequest {
     /// The number of nodes that must respond with empty disks.
     pub expect: u32,
-    /// The initial configuration.
     pub config: ClusterConfig,
 }
 
@@ -64,7 +57,7 @@ pub struct InitRequest {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TransferRequest {
-    /// To this region's node, by name or alias.
+    /// The name or alias of the region whose node should become the leader.
     pub to: String,
 }
 
@@ -75,11 +68,10 @@ pub struct TransferRequest {
 pub struct AddMemberRequest {
     /// The node's id; a wiped node returns under a new one.
     pub node: u64,
-    /// Its region.
     pub region: String,
-    /// Its Raft address.
+    /// The node's Raft address, `host:port`.
     pub raft: String,
-    /// Its admin API.
+    /// The address of the node's admin API, `host:port`.
     pub api: String,
     /// The member that it replaces in the same change.
     #[serde(default)]
@@ -99,9 +91,7 @@ pub struct PreferenceRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Versions {
-    /// The lowest.
     pub min: u32,
-    /// The highest.
     pub max: u32,
 }
 
@@ -121,9 +111,7 @@ impl Default for Versions {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeStatus {
-    /// The node id.
     pub node: u64,
-    /// Its region.
     pub region: RegionName,
     /// The version of its program.
     pub program: String,
@@ -135,21 +123,20 @@ pub struct NodeStatus {
     pub cluster: Option<ClusterId>,
     /// Whether its disk holds no log.
     pub empty: bool,
-    /// Whether it leads.
     pub leads: bool,
-    /// Raft term it knows.
+    /// The node's current Raft term.
     pub term: u64,
-    /// Last entry it applied.
+    /// The index of the node's last applied entry.
     pub applied: u64,
-    /// Last entry it knows to be committed.
+    /// The index of the last entry that the node knows to be committed.
     pub committed: u64,
     /// Index of the last entry in its log, committed or not.
     pub last: u64,
-    /// The term of that entry.
+    /// The term of the last entry in the node's log.
     pub last_term: u64,
-    /// For how long it has been without a quorum.
+    /// How long the node has had no quorum.
     pub quorum_lost: Option<Millis>,
-    /// The cause, while its disk refuses writes.
+    /// The error, while the node's disk refuses writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_space: Option<String>,
     /// The reason why it does not count as a voter, if it does not.
@@ -158,7 +145,7 @@ pub struct NodeStatus {
     /// The drivers that it could not use as the leader, each with the cause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unusable_drivers: Vec<String>,
-    /// Its wall clock.
+    /// The node's wall-clock time.
     pub wall: WallTime,
 }
 
@@ -166,13 +153,11 @@ pub struct NodeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeSeen {
-    /// The node id.
     pub node: u64,
-    /// Its region.
     pub region: RegionName,
     /// The node's response; absent if it was unreachable.
     pub standing: Option<NodeStatus>,
-    /// The cause, if it was unreachable.
+    /// The error, if the node was unreachable.
     pub cause: Option<String>,
     /// Whether its state at `compared` equals that of the responding node; absent if unknown.
     pub agrees: Option<bool>,

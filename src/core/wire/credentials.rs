@@ -8,15 +8,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Credentials {
-    /// Its SPIFFE id.
+    /// The SPIFFE id of the process.
     pub process: String,
     /// Its wall clock, against which it checks validity.
     pub wall: WallTime,
-    /// Its own certificate.
+    /// The certificate that the process presents.
     pub presents: CertificateSeen,
     /// The CAs that it trusts.
     pub trusts: Vec<TrustedAuthority>,
-    /// Its revocation lists.
     pub revocations: Vec<RevocationList>,
     /// Why the current files were not loaded.
     pub not_taken: Option<String>,
@@ -63,11 +62,11 @@ impl Expiry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CertificateSeen {
-    /// Its serial number in hex.
+    /// The certificate's serial number in hex.
     pub serial: String,
     /// The first digits of the signing key's identifier.
     pub authority: String,
-    /// The expiry.
+    /// The end of the certificate's validity.
     pub until: WallTime,
 }
 
@@ -77,9 +76,9 @@ pub struct CertificateSeen {
 pub struct TrustedAuthority {
     /// The first digits of its key's identifier.
     pub authority: String,
-    /// Its common name.
+    /// The CA's common name.
     pub name: String,
-    /// The expiry.
+    /// The end of the certificate's validity.
     pub until: WallTime,
 }
 
@@ -89,11 +88,10 @@ pub struct TrustedAuthority {
 pub struct RevocationList {
     /// The issuing CA.
     pub authority: String,
-    /// When it was made.
     pub issued: WallTime,
-    /// When the next is due.
+    /// The time at which the next list is due.
     pub next: Option<WallTime>,
-    /// Certificates on it.
+    /// The number of revoked certificates.
     pub revoked: u64,
 }
 
@@ -101,9 +99,8 @@ pub struct RevocationList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Presented {
-    /// Its SPIFFE id.
+    /// The peer's SPIFFE id.
     pub id: String,
-    /// Its certificate.
     pub certificate: CertificateSeen,
     /// The time of its last connection, by the receiver's clock.
     pub at: WallTime,
@@ -113,12 +110,10 @@ pub struct Presented {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeCredentials {
-    /// The node id.
     pub node: u64,
-    /// Its region.
     pub region: RegionName,
     /// The node's response; absent if it was unreachable.
     pub credentials: Option<Credentials>,
-    /// The cause, if it was unreachable.
+    /// The error, if the node was unreachable.
     pub cause: Option<String>,
 }

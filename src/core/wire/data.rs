@@ -14,15 +14,13 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SourceCoverage {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
     /// The scope; `hot/REGION` stands for the region's event log.
     pub scope: ScopeId,
-    /// The venue.
     pub venue: String,
-    /// The symbol.
     pub symbol: String,
-    /// The summary of the fields below.
+    /// The overall state of the source's coverage.
     pub state: CoverageState,
     /// The trade ids that should be stored by now; absent before the first trade.
     pub expected: Option<IdSpan>,
@@ -73,11 +71,10 @@ impl fmt::Display for CoverageState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MissingTrades {
-    /// Their ids.
     pub ids: IdSpan,
-    /// They happened at or after this time.
+    /// The earliest possible time of the missing trades.
     pub from: WallTime,
-    /// They happened at or before this time.
+    /// The latest possible time of the missing trades.
     pub to: WallTime,
 }
 
@@ -85,13 +82,11 @@ pub struct MissingTrades {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TradeConflict {
-    /// The venue.
     pub venue: String,
-    /// The symbol.
     pub symbol: String,
-    /// The trade that counts.
+    /// The version of the trade that is served.
     pub kept: HotTrade,
-    /// The other one.
+    /// The conflicting version of the trade.
     pub other: HotTrade,
     /// `venue`, `timestamp_wins` or `primary_region_wins`; `manual_review` where both remain.
     pub decided_by: String,
@@ -101,9 +96,8 @@ pub struct TradeConflict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeChecks {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
-    /// The scope.
     pub scope: ScopeId,
     /// The latest result of each check.
     pub checks: Vec<CheckStatus>,
@@ -113,9 +107,8 @@ pub struct ScopeChecks {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SloSample {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
-    /// The objective.
     pub objective: Objective,
     /// The worst value, in milliseconds or parts per million; absent where there is too little to measure.
     pub value: Option<u64>,

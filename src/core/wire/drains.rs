@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 pub struct DrainRequest {
     /// The maximum duration.
     pub for_ms: u64,
-    /// The reason.
     #[serde(default)]
     pub reason: Option<String>,
 }
@@ -20,7 +19,6 @@ pub struct DrainRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DrainStatus {
-    /// The region.
     pub region: RegionName,
     /// The active drain, or one whose scopes have not returned yet.
     pub drain: Option<Drain>,

@@ -9,13 +9,12 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotFeed {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
-    /// The venue.
     pub venue: String,
     /// Whether trades arrive.
     pub state: HotFeedState,
-    /// The cause, if they do not.
+    /// The reason why no trades arrive, if none do.
     pub why: Option<String>,
     /// Connections opened since the worker started.
     pub connections: u64,
@@ -57,7 +56,7 @@ impl fmt::Display for HotFeedState {
     }
 }
 
-/// A pair that is set aside and retried.
+/// A pair that is not streamed because of a fault, and is retried later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SetAsidePair {
@@ -65,6 +64,6 @@ pub struct SetAsidePair {
     pub symbol: String,
     /// `unlisted`, `delisted`, `suspended`, `refused` or `book`.
     pub cause: String,
-    /// The cause in words.
+    /// A description of `cause` for users.
     pub reason: String,
 }

@@ -13,26 +13,22 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NoticeSent {
-    /// `P-3/asked/61200`.
+    /// The notice's id, such as `P-3/asked/61200`.
     pub id: String,
-    /// The cluster's name.
     pub cluster: String,
-    /// Its id.
     pub cluster_id: ClusterId,
     /// The event: `asked`, `approved`, `expiring`, `ended`, `isolated`, `still_isolated`,
     /// `long_pause`, `test`, `alone`, `leads`, `moving`, `overdue`, `incident`, `resolved`.
     pub event: String,
     /// The subject: a promotion such as `P-3`, a region or a scope.
     pub subject: String,
-    /// `warm/global`, where it is about one.
+    /// The affected scope, such as `warm/global`, if there is one.
     pub scope: Option<String>,
-    /// The time.
     pub at: WallTime,
     /// Whether it pages. A request that follows from an incident does not page again.
     pub urgent: bool,
     /// A one-sentence summary, which chat tools display.
     pub text: String,
-    /// The possible data loss.
     pub loss: Option<String>,
     /// The command to run.
     pub command: Option<String>,
@@ -41,13 +37,13 @@ pub struct NoticeSent {
     /// The alert that it opens, updates or resolves. All notices of one incident have the same.
     #[serde(default)]
     pub alert: String,
-    /// Whether it resolves that alert.
+    /// Whether the notice resolves `alert`.
     #[serde(default)]
     pub resolves: bool,
     /// `page`, `ticket` or `info`, as in the alerting rules. Absent below cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub severity: Option<Severity>,
-    /// Who writes the scope now: traffic drivers follow it.
+    /// The scope's current writer, to which traffic drivers redirect clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leads: Option<Lead>,
     /// A signed audit checkpoint. Stored outside the cluster, it proves later that earlier entries are unchanged.
@@ -91,7 +87,6 @@ impl NoticeSent {
 pub struct NotifyStatus {
     /// Metadata of the read.
     pub at: ReadAt,
-    /// The drivers.
     pub drivers: Vec<DriverStatus>,
     /// The escalation levels. The first is notified immediately.
     pub ladder: Vec<EscalationLevel>,
@@ -105,9 +100,8 @@ pub struct NotifyStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DriverStatus {
-    /// Its name.
     pub name: String,
-    /// `webhook`, `alertmanager`, `command`.
+    /// The delivery method, such as `webhook`, `alertmanager` or `command`.
     pub way: String,
     /// The host or program, without credentials.
     pub to: String,
@@ -119,11 +113,9 @@ pub struct DriverStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CallDue {
-    /// The notice.
     pub notice: NoticeKey,
     /// A one-sentence summary.
     pub text: String,
-    /// The driver.
     pub driver: String,
     /// The time since the event.
     pub lasting: Millis,
@@ -145,9 +137,8 @@ pub struct NotifyTestRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DriverTried {
-    /// Its name.
     pub driver: String,
-    /// `webhook`, `alertmanager`, `command`.
+    /// The delivery method, such as `webhook`, `alertmanager` or `command`.
     pub way: String,
     /// How long it took.
     pub took: Millis,

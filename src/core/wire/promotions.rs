@@ -16,12 +16,11 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PromotionRequest {
-    /// Kind; chosen by the state of the scope when absent.
+    /// The kind of promotion. If absent, it is chosen from the scope's state.
     #[serde(default)]
     pub kind: Option<Kind>,
-    /// The tier.
     pub tier: Tier,
-    /// Group; `global` when absent.
+    /// The scope's group; `global` if absent.
     #[serde(default = "super::default_group")]
     pub group: String,
     /// The expected current holder. The request is refused if it differs.
@@ -29,7 +28,6 @@ pub struct PromotionRequest {
     pub from: Option<String>,
     /// The target, by name or alias.
     pub to: String,
-    /// The reason.
     #[serde(default)]
     pub reason: Option<String>,
     /// Proceeds only if the plan has this hash or hash prefix.
@@ -51,17 +49,16 @@ fn default_dry_run() -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DryRun {
-    /// Always false.
+    /// Always false, because a dry run changes nothing.
     pub executed: bool,
-    /// The kind it would be.
+    /// The kind of promotion that would be requested.
     pub kind: Kind,
     /// The decision that would be made, with every predicate.
     pub decision: Decision,
-    /// The plan.
     pub plan: Plan,
-    /// Its hash, for `--plan`.
+    /// The plan's hash, for `--plan`.
     pub plan_hash: Hash,
-    /// Why it would be refused, where it would.
+    /// The reason why the request would be refused, if it would.
     pub refusal: Option<String>,
     /// The number of approvals needed. A user's own request counts as one.
     pub people_needed: u32,
@@ -73,7 +70,6 @@ pub struct DryRun {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PromotionStatus {
-    /// The record.
     pub promotion: Promotion,
     /// The number of approvals still needed.
     pub people_missing: u32,
@@ -85,7 +81,7 @@ pub struct PromotionStatus {
     pub differences: Vec<Difference>,
     /// The effect of the `on_silence` policy on a waiting promotion.
     pub silence: Option<Silence>,
-    /// The retained notifications for it, oldest first.
+    /// The retained receipts of the promotion's notifications, oldest first.
     pub rung: Vec<Receipt>,
 }
 
@@ -96,7 +92,6 @@ pub struct PromotionStatus {
 // The API schema keeps the released name `WordRequest`.
 #[cfg_attr(feature = "openapi", schema(as = WordRequest))]
 pub struct ReasonRequest {
-    /// The reason.
     #[serde(default)]
     pub reason: Option<String>,
 }
@@ -109,7 +104,7 @@ pub struct Explanation {
     pub at: ReadAt,
     /// The decision that would be made.
     pub decision: Decision,
-    /// The promotion that waits for this, if one does.
+    /// The promotion for this move that waits for approval, if any.
     pub waiting: Option<PromotionId>,
     /// The command to run, if a promotion is possible.
     pub command: Option<String>,
@@ -124,13 +119,9 @@ pub struct Explanation {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PauseRequest {
-    /// The tier.
     pub tier: Tier,
-    /// The group.
     #[serde(default = "super::default_group")]
     pub group: String,
-    /// The reason.
     pub reason: String,
-    /// The duration in milliseconds.
     pub for_ms: u64,
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct RegionFailover {
     /// The lost region.
     pub region: RegionName,
-    /// Each of its scopes.
+    /// The failover of each scope that is assigned to the region.
     pub scopes: Vec<ScopeFailover>,
 }
 
@@ -21,6 +21,6 @@ pub struct RegionFailover {
 pub struct RegionFailoverRequest {
     /// The moves that the user has seen, from the `GET` response. A move that has changed since is refused.
     pub scopes: Vec<ScopeFailover>,
-    /// The reason, for the audit.
+    /// The justification, for the audit log.
     pub reason: String,
 }

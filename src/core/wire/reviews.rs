@@ -9,13 +9,10 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReconcileRequest {
-    /// The tier.
     pub tier: Tier,
-    /// The group.
     #[serde(default = "super::default_group")]
     pub group: String,
     /// The `digest` of the worker's merge plan.
     pub forks: Hash,
-    /// The reason.
     pub reason: String,
 }

@@ -9,20 +9,17 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleRequest {
-    /// The requested change.
     pub change: RuleAsked,
-    /// The reason.
     pub reason: Option<String>,
 }
 
-/// See [`RuleRequest`].
+/// A rule change as a client requests it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum RuleAsked {
-    /// Finish an upgrade to the version that follows.
+    /// Finalises an upgrade to the next cluster version.
     ClusterVersion {
-        /// The new value.
         to: u32,
     },
     /// Requests approval of a restore again, after an earlier request was denied or cancelled.
@@ -40,12 +37,11 @@ pub enum RuleAsked {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleStatus {
-    /// The requested change.
+    /// The rule change's record.
     pub rule: RuleChange,
     /// A one-sentence summary.
     pub what: String,
     /// The number of approvals still needed.
     pub people_missing: u32,
-    /// Whether the caller can approve it.
     pub can_approve: bool,
 }

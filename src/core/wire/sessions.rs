@@ -33,11 +33,11 @@ pub struct OpenSessionRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SessionOpened {
-    /// The session and cluster; nothing is held yet.
+    /// The ids of the session and the cluster. A new session holds no lease.
     pub renewed: Renewed,
-    /// Lease and renewal times in force.
+    /// The current timings of leases and renewals.
     pub timing: Timing,
-    /// Policy bounds in force.
+    /// The current policy limits.
     pub limits: Limits,
     /// The desired state.
     pub directives: Vec<Directive>,
@@ -90,13 +90,11 @@ pub struct RenewAnswer {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReleaseRequest {
-    /// The scope.
     pub scope: ScopeId,
-    /// Its token.
     pub token: Token,
-    /// The end of the chain, sealed.
+    /// The position of the holder's last record.
     pub end: Position,
-    /// Keep the scope for this worker's return for so long.
+    /// How long to keep the scope for this worker's return, in milliseconds.
     pub keep_for_ms: Option<u64>,
 }
 
@@ -109,6 +107,6 @@ pub struct HandoverRequest {
     pub promotion: PromotionId,
     /// The holder's token.
     pub token: Token,
-    /// The barrier.
+    /// The barrier: the last record written under the holder's token.
     pub end: Position,
 }

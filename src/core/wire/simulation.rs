@@ -17,20 +17,16 @@ use std::collections::BTreeMap;
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SimulationRequest {
-    /// The tier.
     pub tier: Tier,
-    /// The group.
     #[serde(default = "super::default_group")]
     pub group: String,
     /// The region that would lose the scope, by name or alias.
     pub from: String,
-    /// The region that would get it.
+    /// The region that would receive the scope.
     pub to: String,
-    /// The start of the window.
     pub start: WallTime,
-    /// The end of the window.
     pub end: WallTime,
-    /// Compared with this configuration: its limits, and its policy for the scope.
+    /// A configuration whose limits and scope policy are simulated too, for comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<Box<ClusterConfig>>,
 }
@@ -39,9 +35,7 @@ pub struct SimulationRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Incident {
-    /// The start of the window.
     pub start: WallTime,
-    /// The end of the window.
     pub end: WallTime,
     /// The recorded lines by day, such as `2026-01-02`.
     pub days: BTreeMap<String, Vec<String>>,
@@ -51,11 +45,8 @@ pub struct Incident {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Simulation {
-    /// The scope.
     pub scope: ScopeId,
-    /// The source region.
     pub from: RegionName,
-    /// The target region.
     pub to: RegionName,
     /// Reports replayed.
     pub reports: u64,
@@ -71,7 +62,7 @@ pub struct Simulation {
     /// The promotions that the controller would have requested or executed, to any region.
     #[serde(default)]
     pub asks: Vec<SimulatedAsk>,
-    /// The same under the compared configuration.
+    /// The promotions that the controller would have requested under the compared configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by_policy: Option<Vec<SimulatedAsk>>,
 }
@@ -80,19 +71,15 @@ pub struct Simulation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SimulatedAsk {
-    /// The start of its cause.
+    /// The time at which the promotion's cause began.
     pub at: WallTime,
-    /// The end of its cause or of the window.
+    /// The time at which the promotion's cause or the window ended.
     pub until: WallTime,
-    /// The kind of promotion.
     pub kind: Kind,
-    /// The target region.
     pub to: RegionName,
     /// Whether it would have run without approval (mode `auto`).
     pub alone: bool,
-    /// The cause.
     pub reason: String,
-    /// The possible loss.
     pub loss: Loss,
     /// The events that actually followed.
     pub then: Afterwards,
@@ -122,9 +109,7 @@ impl SimulatedAsk {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LateReports {
-    /// The region.
     pub region: RegionName,
-    /// The number of reports.
     pub reports: u64,
     /// The times of the first and last report, by the region's clock.
     pub span: (WallTime, WallTime),
@@ -136,11 +121,10 @@ pub struct LateReports {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SimulatedMoment {
-    /// The time.
     pub at: WallTime,
     /// The decision that would have been made.
     pub decision: Decision,
-    /// The promotion that was opened then, where history shows one.
+    /// The promotion that was actually opened at that time, if any.
     pub opened: Option<PromotionId>,
 }
 
@@ -148,7 +132,6 @@ pub struct SimulatedMoment {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Refusals {
-    /// The scope.
     pub scope: ScopeId,
     /// The first and last recorded state in the window; absent if there is none.
     pub covered: Option<(WallTime, WallTime)>,

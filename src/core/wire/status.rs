@@ -29,7 +29,6 @@ pub struct Status {
     pub diagnoses: Vec<Diagnosis>,
     /// The actions that the caller should take.
     pub todo: Vec<String>,
-    /// The scopes.
     pub scopes: Vec<ScopeStatus>,
     /// Promotions that are open.
     pub open: Vec<PromotionId>,
@@ -42,31 +41,28 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeStatus {
-    /// Its name.
     pub scope: ScopeId,
     /// The actions that the controller may take without approval.
     pub mode: Mode,
-    /// The phase of a scope.
     pub phase: Phase,
     /// The region that holds the lease, if one is live.
     pub holder: Option<RegionName>,
-    /// The region assigned.
+    /// The region that may be granted the lease without approval.
     pub assigned: RegionName,
     /// The token of the current or last epoch.
     pub token: Token,
     /// Time left on the lease, by LogTime.
     pub lease: Option<Millis>,
-    /// The maintenance pause, if any.
     pub pause: Option<Pause>,
-    /// Each sink.
+    /// The status of each member region's copy.
     pub regions: BTreeMap<RegionName, SinkStatus>,
-    /// The regions that it could move to.
+    /// The regions to which the scope could move.
     pub next: Vec<Candidate>,
-    /// The promotion that is moving it.
+    /// The promotion that is moving the scope, if any.
     pub moving: Option<PromotionId>,
     /// Sinks that are not sealed yet.
     pub unsealed: Vec<RegionName>,
-    /// Forks that are kept.
+    /// The scope's forks: records that a later epoch does not include.
     pub forks: Vec<ForkStatus>,
     /// The region its data may not leave.
     pub residency: Option<RegionName>,
@@ -79,17 +75,16 @@ pub struct ScopeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SinkStatus {
-    /// The worker's role in the scope.
     pub role: Role,
-    /// The end of its chain.
+    /// The position of the sink's last record.
     pub end: Position,
-    /// How old the newest applied data is.
+    /// The age of the sink's newest data.
     pub age: Option<Millis>,
-    /// How much of what the primary had is missing.
+    /// The part of the primary's known data that this sink lacks.
     pub behind: Option<Loss>,
-    /// The state against the target.
+    /// The sink's lag, rated against its service level objective.
     pub level: Level,
-    /// How old the report is.
+    /// The age of the worker's last report.
     pub reported: Option<Millis>,
     /// The number of writes that its sink rejected.
     pub fenced: u64,
@@ -105,11 +100,10 @@ pub struct SinkStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Candidate {
-    /// The region.
     pub region: RegionName,
     /// Whether a promotion would be allowed, given approvals.
     pub ready: bool,
-    /// The reason if it is not ready.
+    /// The reason why the region is not ready.
     pub why: Option<String>,
     /// The age of the oldest evidence.
     pub proof_age: Option<Millis>,
@@ -119,11 +113,9 @@ pub struct Candidate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ForkStatus {
-    /// Region that keeps it.
+    /// The region that stores the fork.
     pub region: RegionName,
-    /// The scope.
     pub scope: ScopeId,
-    /// The fork.
     pub fork: Fork,
 }
 
@@ -131,19 +123,17 @@ pub struct ForkStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RegionStatus {
-    /// Its name.
     pub region: RegionName,
-    /// Other names for it.
+    /// Alternative names of the region.
     pub aliases: Vec<String>,
-    /// A region's connectivity.
     pub link: Link,
     /// Health in permille, the least of its inputs.
     pub health: u32,
-    /// The inputs.
+    /// The named inputs of `health`, each in permille.
     pub inputs: BTreeMap<String, u32>,
-    /// Its last committed report.
+    /// The region's last committed report.
     pub report: Option<RegionReport>,
-    /// How old that is.
+    /// The age of `report`.
     pub reported: Option<Millis>,
 }
 
@@ -151,21 +141,18 @@ pub struct RegionStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SessionStatus {
-    /// The session.
     pub session: SessionKey,
-    /// Its region.
     pub region: RegionName,
-    /// The worker's addresses.
     pub addresses: WorkerAddresses,
-    /// Its last committed renewal.
+    /// The sequence number of the last committed renewal.
     pub renew_seq: u64,
-    /// How long ago that was.
+    /// The time since the last committed renewal.
     pub renewed: Millis,
-    /// Whether a newer start has barred it.
+    /// Whether the session may no longer renew, because its worker has restarted.
     pub barred: bool,
-    /// The leases it holds.
+    /// The leases that the session holds.
     pub holds: Vec<Extended>,
-    /// The scopes that it keeps; an older node does not say.
+    /// The scopes that the session stores. An older node sends none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scopes: Vec<ScopeId>,
 }
@@ -174,9 +161,7 @@ pub struct SessionStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LeaseState {
-    /// The scope.
     pub scope: ScopeId,
-    /// The phase of a scope.
     pub phase: Phase,
     /// The region that holds a live lease.
     pub holder: Option<RegionName>,
@@ -184,7 +169,7 @@ pub struct LeaseState {
     pub session: Option<SessionKey>,
     /// The token of the current or last epoch.
     pub token: Token,
-    /// The region assigned.
+    /// The region that may be granted the lease without approval.
     pub assigned: RegionName,
 }
 
@@ -208,11 +193,9 @@ pub struct LeaseEvent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ValidLease {
-    /// The scope.
     pub scope: ScopeId,
     /// The holder's region.
     pub holder: RegionName,
-    /// The lease's token.
     pub token: Token,
     /// The token as one ordered integer.
     pub fencing_token: Option<i64>,
@@ -226,8 +209,7 @@ pub struct ValidLease {
 pub struct PartitionState {
     /// Whether this region has no quorum.
     pub partition_mode: bool,
-    /// The duration.
+    /// How long the region has had no quorum.
     pub since: Option<Millis>,
-    /// The region.
     pub region: RegionName,
 }

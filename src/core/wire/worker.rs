@@ -16,13 +16,12 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Journal {
-    /// The scope.
     pub scope: ScopeId,
     /// The sink's region.
     pub region: RegionName,
     /// Ranges, in the order they began.
     pub ranges: Vec<JournalRange>,
-    /// Forks kept.
+    /// The sink's forks: records that a later epoch does not include.
     pub forks: Vec<Fork>,
 }
 
@@ -30,23 +29,23 @@ pub struct Journal {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JournalRange {
-    /// The token they carried.
+    /// The fencing token of the writes.
     pub token: Token,
     /// The result of the writes.
     pub fate: Fate,
-    /// First record.
+    /// The sequence number of the first record.
     pub from_seq: u64,
-    /// Last record.
+    /// The sequence number of the last record.
     pub to_seq: u64,
-    /// Rows in them.
+    /// The number of rows in these records.
     pub rows: u64,
-    /// Wall clock of the first.
+    /// The wall-clock time of the first write.
     pub first: WallTime,
-    /// Wall clock of the last.
+    /// The wall-clock time of the last write.
     pub last: WallTime,
     /// CLOCK_BOOTTIME of the first write in nanoseconds, comparable between processes of one host.
     pub first_boot_ns: u64,
-    /// CLOCK_BOOTTIME of the last.
+    /// CLOCK_BOOTTIME of the last write, in nanoseconds.
     pub last_boot_ns: u64,
 }
 
@@ -61,7 +60,7 @@ pub enum Fate {
     Replicated,
     /// Rejected because of a higher token.
     Fenced,
-    /// On the holder's disk and never visible: cut into a fork.
+    /// Written to the holder's disk but never visible, and moved into a fork.
     Forked,
 }
 
@@ -69,23 +68,16 @@ pub enum Fate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CandleRow {
-    /// The venue.
     pub venue: String,
-    /// The symbol.
     pub symbol: String,
-    /// Start of the minute.
+    /// The start of the candle's minute.
     pub open_time: WallTime,
-    /// First price.
     pub open: String,
-    /// Highest.
     pub high: String,
-    /// Lowest.
     pub low: String,
-    /// Last.
     pub close: String,
     /// Traded quantity.
     pub volume: String,
-    /// Trades.
     pub trades: u64,
     /// `open`, `closed` or `revised`.
     pub state: String,
@@ -94,7 +86,7 @@ pub struct CandleRow {
     /// Whether its quality is `proven`.
     #[serde(default)]
     pub complete: bool,
-    /// How far it can be trusted. Absent in responses of workers before 0.4.0.
+    /// Whether the candle is proven to contain every trade. Absent in responses of workers before 0.4.0.
     #[serde(default)]
     pub quality: Option<Quality>,
     /// Why the quality is not `proven`; otherwise empty.
@@ -109,11 +101,10 @@ pub struct CandleRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WarmCache {
-    /// The scope.
     pub scope: ScopeId,
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
-    /// All reads.
+    /// The number of reads, including hits.
     pub reads: u64,
     /// Reads served from memory.
     pub hits: u64,
@@ -123,7 +114,6 @@ pub struct WarmCache {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WarmDigest {
-    /// The scope.
     pub scope: ScopeId,
     /// The region of the copy.
     pub region: RegionName,
@@ -131,7 +121,6 @@ pub struct WarmDigest {
     pub position: Position,
     /// One hash over all rows.
     pub digest: Hash,
-    /// The number of rows.
     pub rows: u64,
 }
 
@@ -139,19 +128,17 @@ pub struct WarmDigest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReconciliationPlan {
-    /// The scope.
     pub scope: ScopeId,
     /// The region of the copy.
     pub region: RegionName,
     /// The position of the copy.
     pub position: Position,
-    /// The forks.
     pub forks: Vec<ForkStatus>,
     /// The digest that identifies these forks in a merge request.
     pub digest: Hash,
     /// The outcome that a merge would have for their rows.
     pub fates: Fates,
-    /// Trades that are missing.
+    /// The number of trades that a merge would add.
     pub trades: u64,
     /// Up to 1000 rows that would change or that contradict the current data.
     pub rows: Vec<ReconciledRow>,
@@ -163,7 +150,7 @@ pub struct ReconciliationPlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReconciledRow {
-    /// The current row.
+    /// The candle that is currently served.
     pub leads: Option<CandleRow>,
     /// The merged row; absent if unchanged.
     pub becomes: Option<CandleRow>,
@@ -189,7 +176,6 @@ pub struct Candles {
     pub proven_to: Option<WallTime>,
     /// Every source's connection had reached this time.
     pub watermark: WallTime,
-    /// The rows.
     pub rows: Vec<CandleRow>,
     /// The open times of rows that are left out because they are damaged or quarantined.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -200,11 +186,9 @@ pub struct Candles {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotStream {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
-    /// The venue.
     pub venue: String,
-    /// The symbol.
     pub symbol: String,
     /// The highest trade id received.
     pub last: Option<u64>,
@@ -228,17 +212,15 @@ pub struct HotStream {
     pub rows: Vec<HotTrade>,
 }
 
-/// Ids from the first to the last, both included.
+/// An inclusive range of trade ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct IdSpan {
-    /// The first.
     pub first: u64,
-    /// The last.
     pub last: u64,
 }
 
-/// One trade.
+/// A trade in the hot tier.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotTrade {
@@ -246,9 +228,7 @@ pub struct HotTrade {
     pub id: u64,
     /// The venue's time.
     pub at: WallTime,
-    /// Price.
     pub price: String,
-    /// Quantity.
     pub quantity: String,
     /// The side that took liquidity: `buy` or `sell`.
     pub taker: String,
@@ -261,18 +241,16 @@ pub struct HotTrade {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotQuote {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
-    /// The venue.
     pub venue: String,
-    /// The pair.
     pub symbol: String,
     /// Absent until a book has been verified.
     pub best: Option<BestPrices>,
     /// Whether the prices may be out of date.
     #[serde(default)]
     pub stale: bool,
-    /// The reason why they are stale.
+    /// The reason why the prices are stale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// The time within the last five minutes without a verified book.
@@ -281,7 +259,7 @@ pub struct HotQuote {
     /// The delay from the venue to the region; absent without a feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<Millis>,
-    /// That region's clock is more than a second off, so times and delays are not to be relied on.
+    /// Whether the receiving region's clock is more than a second off, which makes times and delays unreliable.
     #[serde(default)]
     pub timing_uncertain: bool,
 }
@@ -290,13 +268,9 @@ pub struct HotQuote {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BestPrices {
-    /// The best bid.
     pub bid: String,
-    /// The quantity at the best bid.
     pub bid_quantity: String,
-    /// The best ask.
     pub ask: String,
-    /// The quantity at the best ask.
     pub ask_quantity: String,
     /// When the book last changed, by the venue's time.
     pub at: Option<WallTime>,
@@ -308,9 +282,8 @@ pub struct BestPrices {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotPairs {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
-    /// The venue.
     pub venue: String,
     /// The listed pairs, by name.
     pub pairs: Vec<String>,
@@ -325,7 +298,7 @@ pub struct HotPairs {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotTraffic {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
     /// The bytes stored in its event log.
     pub stored: u64,
@@ -338,7 +311,7 @@ pub struct HotTraffic {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotReconciliation {
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
     /// The start; absent before the first run.
     pub began: Option<WallTime>,
@@ -356,9 +329,9 @@ pub struct HotComparison {
     pub region: RegionName,
     /// The number of local trades compared.
     pub compared: u64,
-    /// Trades that were missing here, and came from there.
+    /// The number of missing trades that were received from the other region.
     pub received: u64,
-    /// Trades that were missing there, and went there.
+    /// The number of trades that the other region lacked and was sent.
     pub sent: u64,
     /// The bytes transferred.
     pub bytes: u64,
@@ -374,11 +347,9 @@ pub struct HotComparison {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ColdTable {
-    /// The scope.
     pub scope: ScopeId,
-    /// The region that answers.
+    /// The region of the responding worker.
     pub region: RegionName,
-    /// Its name.
     pub table: String,
     /// The location that readers open: a directory on the worker or a bucket URL.
     pub folder: String,
@@ -388,9 +359,8 @@ pub struct ColdTable {
     pub head: Hash,
     /// When the last version was made.
     pub at: WallTime,
-    /// Files.
     pub files: u64,
-    /// Rows in them.
+    /// The number of rows in the files.
     pub rows: u64,
     /// The total size of the files.
     pub bytes: u64,
@@ -431,7 +401,7 @@ pub struct ImportedRows {
     pub known: u64,
     /// Rows skipped because the table has trades from that time with another kind of id.
     pub overlapping: u64,
-    /// The time of the first of those.
+    /// The time of the first overlapping row.
     pub overlapping_from: Option<WallTime>,
     /// Rows skipped because they contradict stored trades.
     #[serde(default)]
@@ -445,16 +415,14 @@ pub struct ImportedRows {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LostFile {
-    /// The scope.
     pub scope: ScopeId,
-    /// The table.
     pub table: String,
-    /// Its path there.
+    /// The file's path within the table.
     pub file: String,
-    /// Rows that were in it.
+    /// The number of rows that the file had.
     pub rows: u64,
-    /// The time of the first.
+    /// The time of the file's first row.
     pub first: WallTime,
-    /// The time of the last.
+    /// The time of the file's last row.
     pub last: WallTime,
 }

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Checkpoint {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The sequence number and hash of the last entry.
     pub end: Position,
@@ -37,7 +36,6 @@ impl Checkpoint {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Signed {
-    /// The signed content.
     pub checkpoint: Checkpoint,
     /// The signer's certificate chain, leaf first, as DER in base64.
     pub certificates: Vec<String>,
@@ -52,7 +50,6 @@ pub struct Signed {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = AuditProof))]
 pub struct Proof {
-    /// The entry.
     pub entry: AuditEntry,
     /// The hash of the previous entry.
     pub before: Hash,

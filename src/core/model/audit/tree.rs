@@ -20,9 +20,9 @@ pub struct MerkleTree {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Beside {
-    /// Earlier entries.
+    /// The hash of a subtree with earlier entries.
     Left(Hash),
-    /// Later entries.
+    /// The hash of a subtree with later entries.
     Right(Hash),
 }
 

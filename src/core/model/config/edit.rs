@@ -28,13 +28,13 @@ const EMPTY_PLACEHOLDER: &str = "–";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Ruling {
-    /// See [`ScopePolicy::mode`].
+    /// The actions that the controller may take without approval.
     pub mode: Mode,
-    /// See [`ScopePolicy::people`].
+    /// The number of distinct approvers that a promotion needs.
     pub people: u32,
-    /// See [`ScopePolicy::partition_writes`].
+    /// The behaviour of a primary without a quorum.
     pub partition_writes: PartitionWrites,
-    /// See [`ScopePolicy::on_silence`].
+    /// The policy for approvers who do not respond, if any.
     pub on_silence: Option<OnSilence>,
 }
 
@@ -78,14 +78,13 @@ impl Placement {
     }
 }
 
-/// One change to the configuration.
+/// One change to the configuration. In each variant, `was` is the expected current value and `becomes` the new one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Edit {
     /// Adds, changes or removes a user.
     Person {
-        /// The id.
         id: OperatorId,
         /// The old value; absent for a new user.
         was: Option<Person>,
@@ -94,80 +93,59 @@ pub enum Edit {
     },
     /// Changes a scope's policy.
     Scope {
-        /// The id.
         id: ScopeId,
-        /// The old value.
         was: Ruling,
-        /// The new value.
         becomes: Ruling,
     },
     /// Changes the policy limits.
     Limits {
-        /// The old value.
         was: Limits,
-        /// The new value.
         becomes: Limits,
     },
-    /// Notification settings.
+    /// Changes the notification settings.
     Notify {
-        /// The old value.
         was: Notify,
-        /// The new value.
         becomes: Notify,
     },
     /// Changes the traffic drivers.
     Traffic {
-        /// The old value.
         #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
         was: BTreeMap<Name, Driver>,
-        /// The new value.
         #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
         becomes: BTreeMap<Name, Driver>,
     },
     /// Changes a region's aliases.
     Aliases {
-        /// The region.
         region: RegionName,
-        /// The old value.
         was: Vec<String>,
-        /// The new value.
         becomes: Vec<String>,
     },
     /// Adds a scope, or brings a retired one back.
     NewScope {
-        /// The id.
         id: ScopeId,
-        /// Its policy.
         policy: ScopePolicy,
     },
     /// Retires a scope. Workers keep its data.
     RetireScope {
-        /// The scope.
         id: ScopeId,
-        /// Its policy.
         policy: ScopePolicy,
     },
     /// Changes a scope's symbols and venues.
     Listing {
-        /// The scope.
         id: ScopeId,
         /// The old value; absent if the scope had no replicated list.
         was: Option<Listing>,
-        /// The new value.
         becomes: Option<Listing>,
     },
     /// Changes the venues' symbol maps.
     SymbolMaps {
-        /// The old value.
         #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
         was: SymbolMaps,
-        /// The new value.
         #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
         becomes: SymbolMaps,
     },
     /// Adds or removes a region, or changes its addresses.
     Region {
-        /// The region.
         name: RegionName,
         /// The old value; absent for a new region.
         was: Option<RegionConfig>,
@@ -176,16 +154,12 @@ pub enum Edit {
     },
     /// Changes the regions that keep a scope.
     Placement {
-        /// The scope.
         id: ScopeId,
-        /// The old value.
         was: Placement,
-        /// The new value.
         becomes: Placement,
     },
     /// Changes the services that may hold an application scope.
     Services {
-        /// The scope.
         id: ScopeId,
         /// The old value; absent for a new scope.
         was: Option<BTreeSet<String>>,
@@ -194,20 +168,16 @@ pub enum Edit {
     },
     /// Changes a scope's own detection time.
     Detection {
-        /// The scope.
         id: ScopeId,
         /// The old value; absent if `limits.detection` applied.
         was: Option<Millis>,
-        /// The new value.
         becomes: Option<Millis>,
     },
     /// Changes the age at which a scope removes its data.
     Retention {
-        /// The scope.
         id: ScopeId,
-        /// The old value; absent if nothing was removed.
+        /// The old value; absent if the retention was unlimited.
         was: Option<Millis>,
-        /// The new value.
         becomes: Option<Millis>,
     },
 }

@@ -163,7 +163,6 @@ pub struct UnknownAddress {
 
 /// The sources of the real URLs behind redacted ones.
 pub struct Secrets<'a> {
-    /// The current configuration.
     pub config: &'a ClusterConfig,
     /// The rule changes, which resolve tags such as `***R-7`.
     pub rules: &'a BTreeMap<RuleId, RuleChange>,
