@@ -34,7 +34,7 @@ const RECENT_SAMPLES: usize = 8;
 pub struct OffsetFilter(Vec<Offset>);
 
 impl OffsetFilter {
-    /// Adds a sample. The remote wall clock read `theirs` between `sent_at` and `received_at` on the local wall clock,
+    /// Adds a sample. The remote wall clock read `remote_ms` between `sent_at` and `received_at` on the local wall clock,
     /// all in milliseconds. `rtt_us` is the round-trip time.
     pub fn add_sample(&mut self, remote_ms: u64, (sent_at, received_at): (u64, u64), rtt_us: u64) {
         let half_way = i128::from(sent_at) + (i128::from(received_at) - i128::from(sent_at)) / 2;

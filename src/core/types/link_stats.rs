@@ -19,7 +19,7 @@ use std::fmt;
 pub enum Reach {
     /// The peer responds.
     Up {
-        /// Median round trip of the last [`LATELY`] answers, in microseconds.
+        /// Median round trip of the last five responses, in microseconds.
         rtt_us: u64,
     },
     /// The peer does not respond.
@@ -109,7 +109,7 @@ pub const INBOUND_PROBE_AGE_MAX: Millis = Millis::secs(4);
 pub const WINDOW: Millis = Millis::mins(WINDOW_MINUTES as u64);
 /// The number of recent responses whose median is the current round-trip time, so that one slow response does not make
 /// a peer look slow.
-pub const LATELY: usize = 5;
+pub const RTT_SAMPLES: usize = 5;
 /// The number of consecutive failed probes after which a peer counts as down.
 const FAILURES_BEFORE_DOWN: u32 = 3;
 const WINDOW_MINUTES: usize = 10;
@@ -143,7 +143,7 @@ impl PathMonitor {
     /// Records a probe that received a response.
     pub fn succeeded(&mut self, now: Millis, rtt_us: u64) {
         self.failed = 0;
-        if self.recent_rtts_us.len() == LATELY {
+        if self.recent_rtts_us.len() == RTT_SAMPLES {
             self.recent_rtts_us.remove(0);
         }
         self.recent_rtts_us.push(rtt_us);
@@ -329,7 +329,7 @@ mod tests {
             let first = (now / 60_000).saturating_sub(9);
             let least = seen.iter().filter(|(at, _)| at / 60_000 >= first).filter_map(|(_, a)| *a).min();
             prop_assert_eq!(path.usual_us, least.unwrap_or(0));
-            prop_assert!(monitor.recent_rtts_us.len() <= LATELY);
+            prop_assert!(monitor.recent_rtts_us.len() <= RTT_SAMPLES);
         }
     }
 }

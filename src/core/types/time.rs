@@ -247,7 +247,7 @@ impl std::str::FromStr for Profile {
 
 /// The number of 256 KiB chunks, one per round trip, that a snapshot transfer is budgeted for. The resulting 25 MiB is
 /// ten times the state of three tiers and a year of promotions.
-pub const SNAPSHOT_PIECES: u64 = 100;
+pub const SNAPSHOT_CHUNKS: u64 = 100;
 
 /// The timings of leases and elections. [`Timing::check`] validates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -335,10 +335,10 @@ impl Timing {
         Millis(self.election_max.0 * 2 + rtt.0 * 3)
     }
 
-    /// Returns the timeout of a snapshot transfer: [`SNAPSHOT_PIECES`] times the profile's largest round trip, and at
+    /// Returns the timeout of a snapshot transfer: [`SNAPSHOT_CHUNKS`] times the profile's largest round trip, and at
     /// least ten seconds to allow for the receiver's disk.
     pub fn snapshot_within(&self) -> Millis {
-        Millis((self.rtt_max.0 * SNAPSHOT_PIECES).max(10_000))
+        Millis((self.rtt_max.0 * SNAPSHOT_CHUNKS).max(10_000))
     }
 
     /// Checks that these timings work with a round-trip time of `rtt` and a disk sync time of `fsync`.
@@ -367,11 +367,11 @@ impl Timing {
                 self.holder_span()
             ));
         }
-        let transfer_time = Millis((rtt.0 + fsync.0) * SNAPSHOT_PIECES);
-        let slack = Millis(fsync.0 * SNAPSHOT_PIECES);
+        let transfer_time = Millis((rtt.0 + fsync.0) * SNAPSHOT_CHUNKS);
+        let slack = Millis(fsync.0 * SNAPSHOT_CHUNKS);
         if transfer_time.0 > self.snapshot_within().0 + slack.0 {
             wrong.push(format!(
-                "{SNAPSHOT_PIECES} pieces of a snapshot at rtt {rtt} take {transfer_time}, but the transfer \
+                "{SNAPSHOT_CHUNKS} pieces of a snapshot at rtt {rtt} take {transfer_time}, but the transfer \
                  times out after {}: a returning node could never catch up",
                 self.snapshot_within(),
             ));
@@ -427,7 +427,7 @@ mod tests {
     fn snapshot_timeout_covers_the_profile_and_rejects_slower_links() {
         for profile in [Profile::Wan, Profile::Near, Profile::Local] {
             let timing = Timing::of(profile);
-            assert!(timing.snapshot_within().0 >= timing.rtt_max.0 * SNAPSHOT_PIECES);
+            assert!(timing.snapshot_within().0 >= timing.rtt_max.0 * SNAPSHOT_CHUNKS);
         }
         let wrong = Timing::of(Profile::Wan).check(Millis(340), Millis(5)).unwrap_err();
         assert!(wrong[0].contains("100 pieces of a snapshot at rtt 340 ms"), "{wrong:?}");
