@@ -134,7 +134,7 @@ pub fn render(
     html! {
         table.heat #heat aria-label="Coverage by symbol and time" {
             thead { tr {
-                th.symbol scope="col" { "SymbolCoverage" }
+                th.symbol scope="col" { "Symbol" }
                 @for (place, label) in (0..).zip(&labels) {
                     th.slot scope="col" { span.unseen[place % LABEL_EVERY != 0] { (label) } }
                 }
