@@ -12,7 +12,7 @@ use cryptorun_view::failure::Failure;
 use cryptorun_worker::app::backup::{Backups, CLUSTER_STATE, Destination, Manifest};
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
 use serde::Serialize;
-use std::io;
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -107,10 +107,8 @@ impl<'a> BackupCommand<'a> {
             .is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw())
         {
             let problem = format!("{} belongs to another user", settings.data.display());
-            return Err(Failure::usage_hint(
-                problem,
-                "run this as the worker's user, for example with sudo -u",
-            ));
+            let hint = "run this as the worker's user, for example with sudo -u";
+            return Err(Failure::usage_hint(problem, hint));
         }
         let tls =
             TlsStore::load(settings.tls.clone()).map_err(|it| Failure::usage(error_chain(&it)))?;
@@ -131,10 +129,8 @@ impl<'a> BackupCommand<'a> {
                 .map_err(io_failure)?
                 .block_on(cryptorun_cli::save_cluster_state(&self.args.client, &file)),
         };
-        let (manifest, new_bytes) = self
-            .backups
-            .create(self.now, &mut progress_reporter(&mut self.screen))
-            .map_err(io_failure)?;
+        let created = self.backups.create(self.now, &mut progress_reporter(&mut self.screen));
+        let (manifest, new_bytes) = created.map_err(io_failure)?;
         let address = self.backups.address();
         show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
             format!("{}, {} new\nin {address}\n", it.line(), megabytes(new_bytes))
@@ -155,29 +151,22 @@ impl<'a> BackupCommand<'a> {
     fn restore(&mut self, name: Option<&str>, replace: bool) -> Result<(), Failure> {
         let names = self.names()?;
         let Some(name) = names.iter().rfind(|it| name.is_none_or(|name| name == *it)) else {
-            return Err(Failure::usage_hint(
-                "there is no such backup",
-                format!("choose from {}", names.join(", ")),
-            ));
+            let hint = format!("choose from {}", names.join(", "));
+            return Err(Failure::usage_hint("there is no such backup", hint));
         };
         let manifest = self.backups.manifest(name).map_err(io_failure)?;
-        let aside = self.backups.restore(
-            &manifest,
-            replace,
-            self.now,
-            &mut progress_reporter(&mut self.screen),
-        );
+        let mut progress = progress_reporter(&mut self.screen);
+        let aside = self.backups.restore(&manifest, replace, self.now, &mut progress);
+        drop(progress);
         let (aside, state) = (aside.map_err(io_failure)?, self.settings.data.join(CLUSTER_STATE));
         show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
             let mut text = format!("restored {}\n", it.line());
-            text.extend(
-                aside.map(|folder| format!("the earlier contents are in {}\n", folder.display())),
-            );
+            if let Some(folder) = aside {
+                text += &format!("the earlier contents are in {}\n", folder.display());
+            }
             if it.has_cluster_state {
-                text += &format!(
-                    "the cluster's state is in {}\n",
-                    shell_quote(&state.to_string_lossy())
-                );
+                let path = state.to_string_lossy();
+                text += &format!("the cluster's state is in {}\n", shell_quote(&path));
             }
             text
         })
@@ -185,13 +174,10 @@ impl<'a> BackupCommand<'a> {
 
     fn names(&self) -> Result<Vec<String>, Failure> {
         let names = self.backups.names().map_err(io_failure)?;
-        match names.is_empty() {
-            true => Err(io_failure(io::Error::other(format!(
-                "{} has no backup",
-                self.backups.address()
-            )))),
-            false => Ok(names),
+        if names.is_empty() {
+            return Err(io_failure(format!("{} has no backup", self.backups.address())));
         }
+        Ok(names)
     }
 }
 
@@ -208,12 +194,8 @@ impl Summary {
 
     fn line(&self) -> String {
         let with = if self.has_cluster_state { "with" } else { "without" };
-        format!(
-            "backup {}: {} files {with} the cluster's state, {}",
-            self.name,
-            self.files,
-            megabytes(self.bytes)
-        )
+        let (name, files, size) = (&self.name, self.files, megabytes(self.bytes));
+        format!("backup {name}: {files} files {with} the cluster's state, {size}")
     }
 }
 
@@ -232,6 +214,6 @@ fn megabytes(bytes: u64) -> String {
     format!("{} MB", bytes.div_ceil(1_000_000))
 }
 
-fn io_failure(error: io::Error) -> Failure {
+fn io_failure(error: impl Display) -> Failure {
     Failure::Check { message: error.to_string(), hint: None }
 }

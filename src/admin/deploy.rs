@@ -126,22 +126,15 @@ fn exit_code(result: Result<Exit, DeployError>) -> ExitCode {
 }
 
 fn init(file: &Path) -> Result<Exit, DeployError> {
+    let name = file.display();
     if file.exists() {
-        return Err(DeployError::Refused(format!(
-            "{} already exists; edit it, or name another file",
-            file.display()
-        )));
+        let reason = format!("{name} already exists; edit it, or name another file");
+        return Err(DeployError::Refused(reason));
     }
     pki::write_new(Path::new(""), &[(file, TEMPLATE, 0o644)])?;
-    let argument = if file == Path::new(DEFAULT_FILE_NAME) {
-        String::new()
-    } else {
-        format!(" {}", file.display())
-    };
-    say!(
-        "wrote {}; edit it, then run: cryptorun deploy render{argument} --as USER",
-        file.display()
-    );
+    let is_default = file == Path::new(DEFAULT_FILE_NAME);
+    let argument = if is_default { String::new() } else { format!(" {name}") };
+    say!("wrote {name}; edit it, then run: cryptorun deploy render{argument} --as USER");
     Ok(Exit::Done)
 }
 
@@ -153,11 +146,8 @@ fn render(
     let (deployment, out) =
         (Deployment::read(Reader::open(&location.file)?, &location.file)?, location.folder());
     if let Some(name) = user.filter(|name| deployment.users.iter().all(|user| user.name != *name)) {
-        return Err(Failure::usage(format!(
-            "--as {name}: {} has no such user",
-            location.file.display()
-        ))
-        .into());
+        let reason = format!("--as {name}: {} has no such user", location.file.display());
+        return Err(Failure::usage(reason).into());
     }
     let earlier = RenderState::load(&out)?;
     if issuance.renew && earlier.is_none() {

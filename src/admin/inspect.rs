@@ -68,10 +68,8 @@ pub async fn check_host(given: &[PathBuf]) -> Vec<Finding> {
     let paths: Vec<PathBuf> = if given.is_empty() { defaults.collect() } else { given.to_vec() };
     let mut findings = Vec::new();
     for folder in given.iter().filter(|path| settings_files_at(path).is_empty()) {
-        findings.push(
-            FindingBuilder::new("settings", folder.display())
-                .fail("has no settings file", "name the files to check"),
-        );
+        let probe = FindingBuilder::new("settings", folder.display());
+        findings.push(probe.fail("has no settings file", "name the files to check"));
     }
     let paths: Vec<PathBuf> = paths.iter().flat_map(|path| settings_files_at(path)).collect();
     for path in &paths {
@@ -127,14 +125,10 @@ fn check_bundles(file: &Path) -> Vec<Finding> {
 }
 
 fn settings_files_at(path: &Path) -> Vec<PathBuf> {
-    match path.is_dir() {
-        true => SETTINGS_FILE_NAMES
-            .map(|name| path.join(name))
-            .into_iter()
-            .filter(|path| path.exists())
-            .collect(),
-        false => vec![path.to_owned()],
+    if !path.is_dir() {
+        return vec![path.to_owned()];
     }
+    SETTINGS_FILE_NAMES.iter().map(|name| path.join(name)).filter(|path| path.exists()).collect()
 }
 
 /// Detects the kind of a regular file. Returns `None` for a pipe, which can be read only once.
@@ -166,38 +160,24 @@ impl Settings {
     }
 
     fn processes(&self) -> Vec<Process<'_>> {
-        let nodes = self.nodes.iter().map(
-            |(file, NodeSettings { region, node, tls, data, listen, .. })| Process {
-                file,
-                class: Class::Node,
-                region,
-                node: Some(*node),
-                tls: TlsFiles {
-                    cert: tls.cert.clone(),
-                    key: tls.key.clone(),
-                    ca: tls.ca.clone(),
-                    crl: tls.crl.clone(),
-                },
-                data,
-                listeners: [("api", listen.api), ("raft", listen.raft), ("health", listen.health)],
-            },
-        );
-        let workers =
-            self.workers.iter().map(|(file, WorkerSettings { region, tls, data, listen, .. })| {
-                Process {
-                    file,
-                    class: Class::Worker,
-                    region,
-                    node: None,
-                    tls: tls.clone(),
-                    data,
-                    listeners: [
-                        ("api", listen.api),
-                        ("data", listen.data),
-                        ("health", listen.health),
-                    ],
-                }
-            });
+        let nodes = self.nodes.iter().map(|(file, it @ NodeSettings { listen, .. })| Process {
+            file,
+            class: Class::Node,
+            region: &it.region,
+            node: Some(it.node),
+            tls: it.tls.clone(),
+            data: &it.data,
+            listeners: [("api", listen.api), ("raft", listen.raft), ("health", listen.health)],
+        });
+        let workers = self.workers.iter().map(|(file, it @ WorkerSettings { listen, .. })| Process {
+            file,
+            class: Class::Worker,
+            region: &it.region,
+            node: None,
+            tls: it.tls.clone(),
+            data: &it.data,
+            listeners: [("api", listen.api), ("data", listen.data), ("health", listen.health)],
+        });
         nodes.chain(workers).collect()
     }
 }

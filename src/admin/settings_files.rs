@@ -12,6 +12,7 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::settings::{Reader, SettingsError};
+use cryptorun_view::failure::Failure;
 use cryptorun_worker::app::settings::read_worker_from;
 use futures_util::future::LocalBoxFuture;
 use std::path::{Path, PathBuf};
@@ -103,18 +104,12 @@ impl Checker for SettingsChecker {
             let Some(sources) = given.cloned().or_else(|| sources_beside(path)) else { continue };
             // Errors in either file alone have already been reported by that file's own check.
             let Ok(read) = read_sources(&sources) else { continue };
-            let cluster = match Reader::open(path).map(|file| cluster_of(file, Some(&read))) {
-                Ok(Ok(cluster)) => cluster,
-                Ok(Err(problems)) => {
-                    found.push((path.clone(), format!("with {}: {problems}", sources.display())));
-                    continue;
-                }
-                Err(_) => continue,
-            };
-            found.extend(
-                contradictions(&read, &cluster)
-                    .map(|text| (path.clone(), format!("{}: {text}", sources.display()))),
-            );
+            let Ok(file) = Reader::open(path) else { continue };
+            let name = sources.display();
+            match cluster_of(file, Some(&read)) {
+                Ok(cluster) => found.extend(contradictions(&read, &cluster).map(|text| (path.clone(), format!("{name}: {text}")))),
+                Err(problems) => found.push((path.clone(), format!("with {name}: {problems}"))),
+            }
         }
         found
     }
@@ -143,8 +138,8 @@ impl Checker for SettingsChecker {
         write_cluster(config)
     }
 
-    fn simulate(&self, folder: &Path, request: &SimulationRequest) -> Result<Simulation, String> {
-        simulate_offline(folder, request)
+    fn simulate(&self, folder: &Path, request: &SimulationRequest) -> Result<Simulation, Failure> {
+        simulate_offline(folder, request).map_err(Failure::usage)
     }
 }
 

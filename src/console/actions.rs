@@ -68,7 +68,7 @@ impl Submission {
         verb: &str,
         client: &Client,
     ) -> Result<(Accepted, Option<ProposalId>), Failure> {
-        let proposal = self.id.parse().map_err(Failure::usage)?;
+        let proposal: ProposalId = self.id.parse()?;
         let path = match proposal {
             ProposalId::Promotion(id) => format!("/v1/promotions/{id}"),
             ProposalId::Rule(id) => format!("/v1/rules/{id}"),
@@ -94,11 +94,9 @@ impl Submission {
         &self,
         client: &Client,
     ) -> Result<(Accepted, Option<ProposalId>), Failure> {
-        let incomplete =
-            || Failure::usage("the form does not say which facts were shown; reload the page");
         let ids: Vec<&str> = self.id.split_whitespace().collect();
         let facts = serde_json::from_str::<Vec<Facts>>(&self.facts).ok();
-        let facts = facts.filter(|all| all.len() == ids.len()).ok_or_else(incomplete)?;
+        let facts = facts.filter(|all| all.len() == ids.len()).ok_or_else(missing_facts)?;
         let mut checked = Vec::new();
         for (id, facts) in ids.into_iter().zip(facts) {
             let one = Self { id: id.to_owned(), facts: facts.encode(), ..self.clone() };
@@ -109,7 +107,7 @@ impl Submission {
         for one in checked {
             last = Some(one.decide("approve", client).await?);
         }
-        last.ok_or_else(incomplete)
+        last.ok_or_else(missing_facts)
     }
 
     /// Requests a promotion. A request counts as its author's approval, so the facts are checked as for an approval.
@@ -126,9 +124,7 @@ impl Submission {
         decision: &Decision,
         client: &Client,
     ) -> Result<Facts, Failure> {
-        let shown: Facts = serde_json::from_str(&self.facts).map_err(|_| {
-            Failure::usage("the form does not say which facts were shown; reload the page")
-        })?;
+        let shown: Facts = serde_json::from_str(&self.facts).map_err(|_| missing_facts())?;
         let status: Status = client.get("/v1/status").await?;
         let differences = shown.differences(decision, &status);
         if differences.is_empty() {
@@ -148,4 +144,8 @@ impl Submission {
     fn reason(&self) -> Option<String> {
         Some(self.reason.trim().to_owned()).filter(|reason| !reason.is_empty())
     }
+}
+
+fn missing_facts() -> Failure {
+    Failure::usage("the form does not say which facts were shown; reload the page")
 }

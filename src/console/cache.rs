@@ -1,8 +1,9 @@
 //! Responses that are refreshed in the background, so that an unresponsive region never blocks a page.
 
 use cryptorun_view::failure::Failure;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -109,7 +110,7 @@ impl<V: Send + Sync + 'static> ResponseCache<V> {
     where
         F: Future<Output = Result<V, Failure>> + Send + 'static,
     {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = lock(&self.entries);
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(key) {
             let unused = entries.iter().min_by_key(|(_, it)| it.used).map(|(key, _)| key.clone());
             entries.retain(|key, _| Some(key) != unused.as_ref());

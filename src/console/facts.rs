@@ -53,11 +53,8 @@ impl Facts {
         {
             let shown = self.verdicts.get(name);
             if shown != Some(verdict) {
-                add(
-                    name,
-                    shown.map_or("absent", |it| verdict_label(*it)).to_owned(),
-                    verdict_label(*verdict).to_owned(),
-                );
+                let shown = shown.map_or("absent", |it| verdict_label(*it));
+                add(name, shown.to_owned(), verdict_label(*verdict).to_owned());
             }
         }
         found

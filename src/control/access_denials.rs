@@ -10,11 +10,11 @@
 use crate::api::Api;
 use cryptorun_core::model::command::{Command, TurnedAway};
 use cryptorun_core::model::users::Actor;
-use cryptorun_platform::boxed;
+use cryptorun_platform::{boxed, lock};
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::tls::DeniedLogin;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
@@ -88,14 +88,14 @@ impl AccessDenialLog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 
 impl Api {
     /// Queues an access denial for the audit log.
     pub(crate) fn record_denial(&self, actor: Actor, subject: &str, why: &str) {
-        self.access_denials().record(self.deps().platform.clock.boot(), actor, subject, why);
+        self.state.access_denials.record(self.boot_time(), actor, subject, why);
     }
 }
 
@@ -104,7 +104,7 @@ impl Api {
 pub async fn run(api: Api) {
     let me = Actor::Node(api.log().node());
     loop {
-        let command = Command::TurnedAway(api.access_denials().next().await);
+        let command = Command::TurnedAway(api.state.access_denials.next().await);
         // A retry after an unknown outcome is safe: the denial is audited only once.
         while let Err(error) = api.propose(me.clone(), None, command.clone()).await {
             if !error.is_retryable() {
@@ -145,12 +145,8 @@ mod tests {
         for _ in 0..3 {
             access_denials.record(clock.boot(), eve(), "P-1", "not_allowed: no approver");
         }
-        access_denials.record(
-            clock.boot(),
-            Actor::Person("ben".into()),
-            "P-1",
-            "not_allowed: no approver",
-        );
+        let ben = Actor::Person("ben".into());
+        access_denials.record(clock.boot(), ben, "P-1", "not_allowed: no approver");
         assert_eq!(waiting(&access_denials).len(), 2);
         clock.advance(WINDOW);
         access_denials.record(clock.boot(), eve(), "P-1", "not_allowed: no approver");
@@ -177,11 +173,7 @@ mod tests {
         for n in 0..=MAX_PENDING {
             access_denials.record(clock.boot(), Actor::Worker(format!("w-{n}")), "login", "no");
         }
-        let waiting = waiting(&access_denials);
-        assert_eq!(waiting.len(), MAX_PENDING);
-        assert_eq!(
-            access_denials.state().waiting.front().map(|a| a.who.clone()),
-            Some(Actor::Worker("w-1".into()))
-        );
+        assert_eq!(waiting(&access_denials).len(), MAX_PENDING);
+        assert_eq!(access_denials.state().waiting[0].who, Actor::Worker("w-1".into()));
     }
 }

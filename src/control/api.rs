@@ -23,47 +23,51 @@ mod sessions;
 mod submit;
 
 pub use audit::AuditQuery;
-pub use history::simulate_offline;
-pub use init::INIT_TIMEOUT;
+pub use history::{OfflineSimulationError, simulate_offline};
 pub use read::ReadQuery;
 pub(crate) use read::StatusInputs;
 pub(crate) use rules::can_approve as can_approve_rule;
 pub use sessions::KnownVersions;
-pub use submit::Submitted;
 
 use crate::access_denials::AccessDenialLog;
-use crate::caller::Caller;
 use crate::drivers::NotificationSender;
 use crate::expiries::Expiries;
 use crate::history::ReportHistory;
 use crate::log::{ReplicatedLog, read_machine};
 use crate::peer_directory::PeerDirectory;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use crate::views::CandidateCache;
 use crate::watch::LeaseWatch;
 use cryptorun_core::machine::Machine;
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::link_stats::INBOUND_PROBE_AGE_MAX;
 use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::types::time::{Profile, WallTime};
+use cryptorun_platform::lock;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::tls::TlsStore;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Handle to the admin API's operations. Cheap to clone.
 #[derive(Clone)]
-pub struct Api(Arc<Inner>);
+pub struct Api {
+    deps: Arc<ApiDeps>,
+    pub(crate) state: Arc<LocalState>,
+}
 
-struct Inner {
-    deps: ApiDeps,
+/// This node's in-memory state, which is lost on restart.
+#[derive(Default)]
+pub(crate) struct LocalState {
     candidate_cache: CandidateCache,
     /// When the last probe from each other node arrived, by node id.
     last_probes: Mutex<BTreeMap<u64, BootTime>>,
-    access_denials: AccessDenialLog,
-    expiries: Expiries,
+    pub access_denials: AccessDenialLog,
+    pub expiries: Expiries,
 }
 
 pub struct ApiDeps {
@@ -94,21 +98,15 @@ pub struct PeerAddress {
 
 impl Api {
     pub fn new(deps: ApiDeps) -> Self {
-        Self(Arc::new(Inner {
-            deps,
-            candidate_cache: CandidateCache::default(),
-            last_probes: Mutex::default(),
-            access_denials: AccessDenialLog::default(),
-            expiries: Expiries::default(),
-        }))
+        Self { deps: Arc::new(deps), state: Arc::default() }
     }
 
     pub fn log(&self) -> &dyn ReplicatedLog {
-        &*self.0.deps.log
+        &*self.deps.log
     }
 
     pub fn region(&self) -> &RegionName {
-        &self.0.deps.region
+        &self.deps.region
     }
 
     /// Returns the wall time on which the nodes agree. Only clock measurements use the host's own.
@@ -117,50 +115,43 @@ impl Api {
     }
 
     pub(crate) fn deps(&self) -> &ApiDeps {
-        &self.0.deps
+        &self.deps
     }
 
-    pub(crate) fn candidate_cache(&self) -> &CandidateCache {
-        &self.0.candidate_cache
+    /// Returns the time on this host's monotonic clock.
+    pub(crate) fn boot_time(&self) -> BootTime {
+        self.deps.platform.clock.boot()
     }
 
-    pub(crate) fn expiries(&self) -> &Expiries {
-        &self.0.expiries
-    }
-
-    pub(crate) fn access_denials(&self) -> &AccessDenialLog {
-        &self.0.access_denials
+    /// Returns the cluster's id, or `None` if this node's state machine is not initialized.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id))
     }
 
     /// Records that a probe from `node` has arrived.
     pub(crate) fn record_probe(&self, node: u64) {
-        let now = self.0.deps.platform.clock.boot();
-        self.last_probes().insert(node, now);
+        self.last_probes().insert(node, self.boot_time());
     }
 
     /// Returns the ids of the nodes that have probed this node recently.
     pub(crate) fn recent_probers(&self) -> Vec<u64> {
-        let now = self.0.deps.platform.clock.boot();
-        let within = INBOUND_PROBE_AGE_MAX.to_duration();
-        self.last_probes()
-            .iter()
-            .filter(|(_, at)| now - **at <= within)
-            .map(|(node, _)| *node)
-            .collect()
+        let (now, age_max) = (self.boot_time(), INBOUND_PROBE_AGE_MAX.to_duration());
+        let probes = self.last_probes();
+        probes.iter().filter(|(_, at)| now - **at <= age_max).map(|(node, _)| *node).collect()
     }
 
     pub(crate) fn last_probes(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
-        self.0.last_probes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state.last_probes)
     }
 
     /// Calls `with` on the local state machine and its applied index.
     pub(crate) fn read_machine<R>(&self, with: impl FnOnce(&Machine, u64) -> R) -> R {
-        read_machine(&*self.0.deps.log, with)
+        read_machine(&*self.deps.log, with)
     }
 
     /// Returns the address of a node's admin API, from `node.yaml` or else the cluster configuration.
     pub(crate) fn api_address_of(&self, node: u64) -> Option<String> {
-        self.0.deps.peers.get(&node).map(|peer| peer.api.clone()).or_else(|| {
+        self.deps.peers.get(&node).map(|peer| peer.api.clone()).or_else(|| {
             self.read_machine(|machine, _| {
                 let config = &machine.cluster()?.config;
                 config.regions.values().find(|r| r.node == node).map(|r| r.api.clone())
@@ -174,11 +165,11 @@ impl Api {
     }
 
     /// Fails unless this node is the leader, for operations that must be authorized against the latest state.
-    pub(crate) fn require_leader(&self) -> Result<(), ApiError> {
-        let leadership = *self.0.deps.log.leadership().borrow();
+    pub(crate) fn require_leader(&self) -> ApiResult<()> {
+        let leadership = *self.deps.log.leadership().borrow();
         match leadership.leader {
             _ if leadership.may_propose => Ok(()),
-            Some(leader) if leader != self.0.deps.log.node() => {
+            Some(leader) if leader != self.deps.log.node() => {
                 Err(self.redirect_to_leader(leader))
             }
             _ => Err(ApiError::NoLeader),
@@ -187,7 +178,7 @@ impl Api {
 }
 
 /// Resolves a region's name or alias. The error lists the known regions.
-pub(crate) fn resolve_region(machine: &Machine, typed: &str) -> Result<RegionName, ApiError> {
+pub(crate) fn resolve_region(machine: &Machine, typed: &str) -> ApiResult<RegionName> {
     let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
     resolve(typed, &cluster.config.region_aliases()).map_err(ApiError::bad_request)
 }
@@ -197,22 +188,14 @@ pub(crate) fn resolve_scope(
     machine: &Machine,
     tier: Tier,
     group: &str,
-) -> Result<ScopeId, ApiError> {
+) -> ApiResult<ScopeId> {
     let id = ScopeId::new(tier, group);
     if let Ok(named) = id.resolve(machine.scopes().keys()) {
         return Ok(named);
     }
     machine.cluster().ok_or_else(ApiError::no_local_state)?;
     let known: Vec<String> = machine.scopes().keys().map(ToString::to_string).collect();
-    Err(cryptorun_core::model::refusal::Refusal::NoScope { scope: id, known: known.join(", ") }
+    Err(Refusal::NoScope { scope: id, known: known.join(", ") }
         .into())
 }
 
-/// Checks a caller's permission against the local state machine.
-pub(crate) fn check(
-    api: &Api,
-    caller: &Caller,
-    need: crate::caller::Permission,
-) -> Result<(), ApiError> {
-    api.read_machine(|machine, _| caller.check(machine, need, None, None))
-}

@@ -1,10 +1,10 @@
 //! Decides which actor may submit which command, by the roles in the route table.
 
-use crate::caller::{Permission, check};
+use crate::caller::{Permission, check, person};
 use crate::http::{Route, route};
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{Command, Initialize};
+use cryptorun_core::model::command::{AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, Release, Renew};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::session::{SessionKey, split_worker_name, worker_name};
@@ -62,10 +62,10 @@ pub fn is_forwardable(command: &Command) -> bool {
 }
 
 /// Checks the actor's role for a command's scope and region. The state machine checks everything else.
-pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<(), ApiError> {
+pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResult<()> {
     let needs = |route: &Route| match route.need {
         Permission::Role(role) if route.everywhere => check_role_everywhere(machine, actor, role),
-        need => check(actor, machine, need, None, None),
+        _ => check_route(machine, actor, route),
     };
     let about = |route: &Route, scope| check_scope_role(machine, actor, route.need, scope);
     let moves = |route: &Route, id| check_promotion_role(machine, actor, route.need, id);
@@ -76,12 +76,12 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
             let Some((scope, service)) = c.session.application() else { return Ok(()) };
             Ok(machine.may_hold(service, &scope, &c.region)?)
         }
-        Command::Renew(c) => check_session_owner(machine, actor, &c.session, None),
-        Command::EndSession(c) => check_session_owner(machine, actor, &c.session, None),
-        Command::Release(c) => check_session_owner(machine, actor, &c.session, None),
-        Command::Handover(c) => check_session_owner(machine, actor, &c.session, None),
-        Command::AuditDataAct(c) => check_session_owner(machine, actor, &c.session, None),
-        Command::CompareTrades(c) => check_session_owner(machine, actor, &c.session, None),
+        Command::Renew(Renew { session, .. })
+        | Command::EndSession(EndSession { session })
+        | Command::Release(Release { session, .. })
+        | Command::Handover(Handover { session, .. })
+        | Command::AuditDataAct(AuditDataAct { session, .. })
+        | Command::CompareTrades(CompareTrades { session, .. }) => check_session_owner(machine, actor, session, None),
         Command::Found(c) | Command::Initialize(Initialize { cluster: c, .. }) => match actor {
             Actor::Person(id)
                 if c.config.people.get(id).is_some_and(|p| p.has_global_role(Role::Admin)) =>
@@ -130,10 +130,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
         Command::RemoveNode(_) => needs(const { route("delete", "/v1/cluster/members/{node}") }),
         Command::PreferLeader(_) => needs(const { route("post", "/v1/cluster/preference") }),
         // The state machine checks the caller against the user table in the backup.
-        Command::Restore(_) => match actor {
-            Actor::Person(_) => Ok(()),
-            _ => Err(ApiError::not_allowed(actor, Role::Admin)),
-        },
+        Command::Restore(_) => require_user(actor, Role::Admin),
         Command::Report(c) => match actor {
             Actor::Node(id)
                 if machine
@@ -170,13 +167,21 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
     }
 }
 
+/// Checks that the actor has the permission that `route` requires.
+pub(crate) fn check_route(machine: &Machine, actor: &Actor, route: &Route) -> ApiResult<()> {
+    match route.need {
+        Permission::Role(role) if route.everywhere => check_global_role(machine, actor, role),
+        need => check(actor, machine, need, None, None),
+    }
+}
+
 /// Requires the session's own worker or service. The same id in another region is another owner.
 fn check_session_owner(
     machine: &Machine,
     actor: &Actor,
     session: &SessionKey,
     region: Option<&RegionName>,
-) -> Result<(), ApiError> {
+) -> ApiResult<()> {
     let (name, owner) = match (actor, session.application()) {
         (Actor::Service(name), Some((_, service))) => (name, service),
         (Actor::Worker(name), _) => (name, session.worker.as_str()),
@@ -199,16 +204,25 @@ fn check_session_owner(
     Err(ApiError::forbidden(format!("{actor} may not act for {kind} {owner}")))
 }
 
-/// Requires a user whose role is not limited to a tier or region.
-fn check_role_everywhere(machine: &Machine, actor: &Actor, role: Role) -> Result<(), ApiError> {
+/// Requires a role that is not limited to a tier or region.
+pub(crate) fn check_global_role(machine: &Machine, actor: &Actor, role: Role) -> ApiResult<()> {
     check(actor, machine, Permission::Role(role), None, None)?;
-    let people = machine.cluster().map(|cluster| &cluster.config.people);
+    match person(actor, machine).is_some_and(|it| it.has_global_role(role)) {
+        true => Ok(()),
+        false => Err(ApiError::not_allowed(actor, role)),
+    }
+}
+
+/// Like [`check_global_role`], but rejects services.
+fn check_role_everywhere(machine: &Machine, actor: &Actor, role: Role) -> ApiResult<()> {
+    check_global_role(machine, actor, role)?;
+    require_user(actor, role)
+}
+
+/// Rejects any actor but a human user, naming `role` as missing.
+fn require_user(actor: &Actor, role: Role) -> ApiResult<()> {
     match actor {
-        Actor::Person(id)
-            if people.and_then(|all| all.get(id)).is_some_and(|p| p.has_global_role(role)) =>
-        {
-            Ok(())
-        }
+        Actor::Person(_) => Ok(()),
         _ => Err(ApiError::not_allowed(actor, role)),
     }
 }
@@ -219,7 +233,7 @@ fn check_scope_role(
     actor: &Actor,
     need: Permission,
     scope: Option<&ScopeId>,
-) -> Result<(), ApiError> {
+) -> ApiResult<()> {
     check(actor, machine, need, scope, None)?;
     let known = scope.and_then(|id| machine.scopes().get(id));
     let mut members = known.iter().flat_map(|scope| &scope.policy.members);
@@ -232,7 +246,7 @@ fn check_promotion_role(
     actor: &Actor,
     need: Permission,
     id: PromotionId,
-) -> Result<(), ApiError> {
+) -> ApiResult<()> {
     let promotion = machine.promotions().get(&id);
     let (scope, region) = (promotion.map(|p| &p.scope), promotion.map(|p| &p.to));
     check(actor, machine, need, scope, region)

@@ -3,7 +3,7 @@
 //! The certificate gives the identity, and the replicated user table gives the roles. Before initialization there is no
 //! table: any user may read, and an admin of the submitted configuration may initialize the cluster.
 
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::{Actor, OperatorId, Person, Role, lookup_actor};
@@ -42,7 +42,7 @@ impl Caller {
     ///
     /// # Errors
     /// Fails if a node's certificate does not contain a node id.
-    pub fn new(spiffe: Arc<SpiffeId>, certificate: Option<Arc<str>>) -> Result<Self, ApiError> {
+    pub fn new(spiffe: Arc<SpiffeId>, certificate: Option<Arc<str>>) -> ApiResult<Self> {
         let actor = match spiffe.class {
             Class::Person => Actor::Person(OperatorId(spiffe.id.clone())),
             Class::Service => Actor::Service(spiffe.id.clone()),
@@ -63,23 +63,13 @@ impl Caller {
     pub fn operator(&self) -> Option<&OperatorId> {
         match &self.actor {
             Actor::Person(id) => Some(id),
-            Actor::Service(_)
-            | Actor::Worker(_)
-            | Actor::Node(_)
-            | Actor::Controller
-            | Actor::Time => None,
+            _ => None,
         }
     }
 
-    /// Checks that the caller has permission `need`, for the scope and region if they are given.
-    pub fn check(
-        &self,
-        machine: &Machine,
-        need: Permission,
-        scope: Option<&ScopeId>,
-        region: Option<&RegionName>,
-    ) -> Result<(), ApiError> {
-        check(&self.actor, machine, need, scope, region)
+    /// Like [`Self::operator`], but fails for a caller that is not a human user, naming `role` as missing.
+    pub fn require_user(&self, role: Role) -> ApiResult<&OperatorId> {
+        self.operator().ok_or_else(|| ApiError::not_allowed(&self.actor, role))
     }
 }
 
@@ -89,18 +79,18 @@ pub fn node_number(id: &str) -> Option<u64> {
     digits.parse().ok().filter(|number| *number > 0)
 }
 
-fn person<'m>(actor: &Actor, machine: &'m Machine) -> Option<&'m Person> {
+pub(crate) fn person<'m>(actor: &Actor, machine: &'m Machine) -> Option<&'m Person> {
     lookup_actor(&machine.cluster()?.config.people, actor)
 }
 
-/// Like [`Caller::check`], but for a bare actor, so that the leader can recheck a forwarded command.
+/// Checks that the actor has permission `need`, for the scope and region if they are given.
 pub fn check(
     actor: &Actor,
     machine: &Machine,
     need: Permission,
     scope: Option<&ScopeId>,
     region: Option<&RegionName>,
-) -> Result<(), ApiError> {
+) -> ApiResult<()> {
     let worker = matches!(actor, Actor::Worker(_));
     let is_candidate = matches!(actor, Actor::Service(name) if machine.is_granted_a_scope(name));
     let role = match need {

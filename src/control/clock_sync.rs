@@ -23,7 +23,7 @@ pub async fn run(api: Api, program: Vec<String>) {
     let mut last: Option<BootTime> = None;
     while !program.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let now = api.deps().platform.clock.boot();
+        let now = api.boot_time();
         if last.is_some_and(|last| now - last < RETRY_INTERVAL) {
             continue;
         }

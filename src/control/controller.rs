@@ -10,8 +10,7 @@
 use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
 use cryptorun_core::controller::steps::{advance, is_under_way, plan_ahead};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::diagnose::is_verified;
-use cryptorun_core::machine::diagnose::region_lost;
+use cryptorun_core::machine::diagnose::{is_verified, region_lost};
 use cryptorun_core::model::command::{Command, SetLink};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::region::{Link, RegionName};
@@ -81,7 +80,7 @@ async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible
         });
         // Propose without waiting: the commands are appended in order, so a chain of steps needs one commit.
         for command in commands {
-            memory.mark_pending(&command);
+            memory.pending.insert(dedup_key(&command));
             under_way.push(propose(log, command));
         }
         let rest = tokio::time::sleep(POLL_INTERVAL);
@@ -132,7 +131,7 @@ fn record_outcome(
     outcome: Result<Committed, ProposeError>,
     platform: &Platform,
 ) -> Result<(), LeadershipEnd> {
-    memory.mark_finished(&tried.key);
+    memory.pending.remove(&tried.key);
     match outcome {
         Ok(committed) => match committed.answer {
             Ok(_) => tracing::debug!(command = tried.name, index = committed.index, "did"),
@@ -169,8 +168,7 @@ async fn propose(
     command: Command,
 ) -> (ProposedCommand, Result<Committed, ProposeError>) {
     let tried = ProposedCommand { name: command.as_str(), key: dedup_key(&command) };
-    let proposal = Proposal { actor: Actor::Controller, via: None, request: None, command };
-    (tried, log.propose(proposal).await)
+    (tried, log.propose(Proposal::new(Actor::Controller, command)).await)
 }
 
 fn all_commands(machine: &Machine) -> Vec<Command> {
@@ -232,7 +230,7 @@ fn link_commands(machine: &Machine) -> Vec<Command> {
 /// Pending and recently refused commands, which must not be proposed again yet.
 #[derive(Default)]
 struct RecentProposals {
-    under_way: BTreeSet<String>,
+    pending: BTreeSet<String>,
     refused: BTreeMap<String, BootTime>,
 }
 
@@ -240,16 +238,9 @@ impl RecentProposals {
     fn may_try(&self, command: &Command, now: BootTime) -> bool {
         let key = dedup_key(command);
         let lately = self.refused.get(&key).is_some_and(|at| now - *at < REFUSAL_BACKOFF);
-        !lately && !self.under_way.contains(&key)
+        !lately && !self.pending.contains(&key)
     }
 
-    fn mark_pending(&mut self, command: &Command) {
-        self.under_way.insert(dedup_key(command));
-    }
-
-    fn mark_finished(&mut self, key: &str) {
-        self.under_way.remove(key);
-    }
 
     fn refused(&mut self, key: String, now: BootTime) {
         self.refused.retain(|_, at| now - *at < REFUSAL_BACKOFF);

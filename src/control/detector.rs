@@ -77,12 +77,9 @@ async fn probe_and_report(api: &Api, stalls: &Stalls) {
         if let Some(report) = report {
             let shape = ReportSummary::of(&report);
             // Report every round during an outage, because decisions wait for its duration to reach a threshold.
-            let due = match &last {
-                Some((at, known)) => {
-                    *known != shape || shape.any_path_down || clock.boot() - *at >= every
-                }
-                None => true,
-            };
+            let due = last.as_ref().is_none_or(|(at, known)| {
+                *known != shape || shape.any_path_down || clock.boot() - *at >= every
+            });
             if due {
                 let sent_at = clock.boot();
                 let own_report = propose(api, report).await;
@@ -171,17 +168,13 @@ struct ReportSummary {
 impl ReportSummary {
     fn of(report: &RegionReport) -> Self {
         let is_up = |path: Option<&Path>| path.is_some_and(|path| path.down_for() == Millis::ZERO);
-        let up: Vec<_> = report
-            .control
-            .iter()
-            .map(|(region, reach)| {
-                (region.clone(), is_up(Some(reach)), is_up(report.data.get(region)))
-            })
-            .collect();
+        let up = report.control.iter().map(|(region, path)| {
+            (region.clone(), is_up(Some(path)), is_up(report.data.get(region)))
+        });
         let down =
             report.control.values().chain(report.data.values()).any(|path| !is_up(Some(path)));
         Self {
-            up,
+            up: up.collect(),
             feeds: report.feeds.iter().map(|(venue, feed)| (venue.clone(), feed.live)).collect(),
             disk: report.disk,
             any_path_down: down,
@@ -205,12 +198,9 @@ async fn propose(api: &Api, report: RegionReport) -> OwnReport {
         },
         Ok(Err(_)) | Err(_) => None,
     };
-    let at = report.wall;
     let own = OwnReport { region, report, committed };
+    let line = HistoryLine { at: own.report.wall, what: LineBody::Report(Box::new(own.clone())) };
     // The recorder logs failures to write the history.
-    let _ = api
-        .deps()
-        .history
-        .append(&HistoryLine { at, what: LineBody::Report(Box::new(own.clone())) });
+    let _ = api.deps().history.append(&line);
     own
 }

@@ -12,13 +12,14 @@ pub(crate) mod tests;
 
 use alertmanager::Alert;
 use async_trait::async_trait;
-use cryptorun_core::model::notify::Lead;
-use cryptorun_core::model::notify::{Driver, Way};
+use cryptorun_core::model::notify::{Driver, Lead, Way};
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::dial::Endpoint;
 use cryptorun_platform::settings::read_secret;
 use cryptorun_platform::web::{Web, WebClient};
+use services::ServiceRequest;
+use std::fmt::Display;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,10 @@ impl From<String> for DeliveryError {
     }
 }
 
+fn failed(cause: impl Display) -> DeliveryError {
+    DeliveryError::Failed(cause.to_string())
+}
+
 /// Delivers notices through drivers.
 #[async_trait]
 pub trait NotificationSender: Send + Sync + 'static {
@@ -60,7 +65,7 @@ pub trait NotificationSender: Send + Sync + 'static {
     ) -> Result<(), DeliveryError>;
 
     /// Checks, without sending anything, that this node has the files and the program that a driver needs.
-    fn check(&self, _driver: &Driver) -> Result<(), String> {
+    fn check(&self, _driver: &Driver) -> Result<(), DeliveryError> {
         Ok(())
     }
 }
@@ -81,41 +86,49 @@ impl Drivers {
         Ok(Self { web: Arc::new(WebClient::new()?), clock, programs })
     }
 
-    async fn post_alerts(
-        &self,
-        url: &str,
-        key: &str,
-        bearer: Option<&str>,
-        alerts: &[Alert],
-    ) -> Result<(), DeliveryError> {
+    async fn post_alerts(&self, url: &str, key: &str, bearer: Option<&str>, alerts: &[Alert]) -> Result<(), DeliveryError> {
         if alerts.is_empty() {
             return Ok(());
         }
-        let body = serde_json::to_string(alerts).map_err(|error| error.to_string())?;
+        let body = serde_json::to_string(alerts).map_err(failed)?;
         let url = format!("{}/api/v2/alerts", resolve_url(url)?);
         post::post(&*self.web, &url, key, bearer.map(as_bearer), body).await
     }
 
-    async fn call_service(
-        &self,
-        request: Option<services::ServiceRequest>,
-        key: &str,
-    ) -> Result<(), DeliveryError> {
-        let Some(services::ServiceRequest { url, authorization, body }) = request else {
-            return Ok(());
+    async fn deliver(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
+        let secret = read_driver_secret(driver)?;
+        let (bearer, key) = (secret.as_deref(), format!("{}/{}", notice.cluster_id, notice.id));
+        let (json, api_key) = (|| serde_json::to_string(notice).map_err(failed), bearer.unwrap_or_default());
+        let request = match &driver.way {
+            Way::Webhook { url } => {
+                let (body, url) = (json()?, resolve_url(url)?);
+                return post::post(&*self.web, &url, &key, bearer.map(as_bearer), body).await;
+            }
+            Way::Alertmanager { url } => {
+                let alerts = alertmanager::alerts_for_notice(notice, self.clock.wall());
+                return self.post_alerts(url, &key, bearer, &alerts).await;
+            }
+            Way::Command { argv } => {
+                self.may_run(argv)?;
+                return command::run(argv, &environment_of(notice), json()?).await;
+            }
+            Way::Pagerduty { url } => services::pagerduty(&resolve_url(url)?, api_key, notice),
+            Way::Opsgenie { url } => services::opsgenie(&resolve_url(url)?, api_key, notice),
+            Way::Slack { url } => Some(services::slack(&resolve_url(url)?, notice)),
         };
-        post::post(&*self.web, &url, key, authorization, body.to_string()).await
+        let Some(ServiceRequest { url, authorization, body }) = request else { return Ok(()) };
+        post::post(&*self.web, &url, &key, authorization, body.to_string()).await
     }
 
-    fn may_run(&self, argv: &[String]) -> Result<(), String> {
+    fn may_run(&self, argv: &[String]) -> Result<(), DeliveryError> {
         let program = Path::new(argv.first().map_or("", String::as_str));
         let climbs = program.components().any(|part| part == Component::ParentDir);
         match !climbs && self.programs.iter().any(|allowed| program.starts_with(allowed)) {
             true => Ok(()),
-            false => Err(format!(
+            false => Err(failed(format!(
                 "this node may not run {}: add it or its folder to `programs` in node.yaml",
                 program.display()
-            )),
+            ))),
         }
     }
 }
@@ -123,60 +136,17 @@ impl Drivers {
 #[async_trait]
 impl NotificationSender for Drivers {
     async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
-        let body = |body: Result<String, serde_json::Error>| body.map_err(|e| e.to_string());
-        let call = async {
-            let bearer = driver.bearer_file.as_deref().map(read_secret).transpose()?;
-            let key = format!("{}/{}", notice.cluster_id, notice.id);
-            match &driver.way {
-                Way::Webhook { url } => {
-                    let body = body(serde_json::to_string(notice))?;
-                    post::post(
-                        &*self.web,
-                        &resolve_url(url)?,
-                        &key,
-                        bearer.as_deref().map(as_bearer),
-                        body,
-                    )
-                    .await
-                }
-                Way::Alertmanager { url } => {
-                    let alerts = alertmanager::alerts_for_notice(notice, self.clock.wall());
-                    self.post_alerts(url, &key, bearer.as_deref(), &alerts).await
-                }
-                Way::Command { argv } => {
-                    self.may_run(argv)?;
-                    let body = body(serde_json::to_string(notice))?;
-                    command::run(argv, &environment_of(notice), body).await
-                }
-                Way::Pagerduty { url } => {
-                    let request = services::pagerduty(
-                        &resolve_url(url)?,
-                        &bearer.unwrap_or_default(),
-                        notice,
-                    );
-                    self.call_service(request, &key).await
-                }
-                Way::Opsgenie { url } => {
-                    let request =
-                        services::opsgenie(&resolve_url(url)?, &bearer.unwrap_or_default(), notice);
-                    self.call_service(request, &key).await
-                }
-                Way::Slack { url } => {
-                    self.call_service(Some(services::slack(&resolve_url(url)?, notice)), &key).await
-                }
-            }
-        };
-        with_delivery_timeout(call).await
+        with_delivery_timeout(self.deliver(driver, notice)).await
     }
 
-    fn check(&self, driver: &Driver) -> Result<(), String> {
-        driver.bearer_file.as_deref().map(read_secret).transpose()?;
+    fn check(&self, driver: &Driver) -> Result<(), DeliveryError> {
+        read_driver_secret(driver)?;
         driver.way.url().map(|url| resolve_url(url)).transpose()?;
         let Way::Command { argv } = &driver.way else { return Ok(()) };
         self.may_run(argv)?;
         let program = argv.first().map_or("", String::as_str);
         rustix::fs::access(program, rustix::fs::Access::EXEC_OK)
-            .map_err(|error| format!("cannot run {program}: {error}"))
+            .map_err(|error| failed(format!("cannot run {program}: {error}")))
     }
 
     async fn remind(
@@ -187,7 +157,7 @@ impl NotificationSender for Drivers {
     ) -> Result<(), DeliveryError> {
         let Way::Alertmanager { url } = &driver.way else { return Ok(()) };
         let call = async {
-            let bearer = driver.bearer_file.as_deref().map(read_secret).transpose()?;
+            let bearer = read_driver_secret(driver)?;
             let now = self.clock.wall();
             let key = format!("standing/{now}");
             let alerts = alertmanager::alerts_to_repeat(active, resolved, now);
@@ -195,6 +165,11 @@ impl NotificationSender for Drivers {
         };
         with_delivery_timeout(call).await
     }
+}
+
+/// Reads the driver's bearer token or API key, if it has one.
+fn read_driver_secret(driver: &Driver) -> Result<Option<String>, DeliveryError> {
+    driver.bearer_file.as_deref().map(read_secret).transpose().map_err(failed)
 }
 
 fn as_bearer(token: &str) -> String {
@@ -221,9 +196,9 @@ fn environment_of(notice: &NoticeSent) -> Vec<(&'static str, String)> {
 }
 
 /// Returns the URL itself or, for a `file://` URL, the secret URL stored in that file.
-fn resolve_url(url: &str) -> Result<String, String> {
+fn resolve_url(url: &str) -> Result<String, DeliveryError> {
     match url.strip_prefix(FILE_SCHEME) {
-        Some(path) => read_secret(path).map(|url| url.trim_end_matches('/').to_owned()),
+        Some(path) => Ok(read_secret(path).map_err(failed)?.trim_end_matches('/').to_owned()),
         None => Ok(url.to_owned()),
     }
 }
@@ -240,12 +215,10 @@ pub fn redacted_destination(way: &Way) -> String {
     }
 }
 
-/// Checks that `url` is an `http` or `https` URL, or a `file://` URL with an absolute path.
-pub fn check_driver_url(url: &str) -> Result<(), String> {
-    let wrong = || Err("must be an http://, https:// or file:// URL".to_owned());
+/// Returns whether `url` is an `http` or `https` URL, or a `file://` URL with an absolute path.
+pub fn is_driver_url(url: &str) -> bool {
     match url.strip_prefix(FILE_SCHEME) {
-        Some(path) if Path::new(path).is_absolute() => Ok(()),
-        None if url.starts_with("http") && Endpoint::of(url).is_ok() => Ok(()),
-        Some(_) | None => wrong(),
+        Some(path) => Path::new(path).is_absolute(),
+        None => url.starts_with("http") && Endpoint::of(url).is_ok(),
     }
 }

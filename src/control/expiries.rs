@@ -3,11 +3,11 @@
 use crate::api::Api;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Credentials, Expiry};
-use cryptorun_platform::boxed;
+use cryptorun_platform::{boxed, lock};
 use cryptorun_platform::https::{HttpsClient, Request};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ pub(crate) struct Expiries(Mutex<Vec<(String, Vec<Expiry>)>>);
 impl Expiries {
     /// Returns one line for each expiry that is due for renewal, with the processes that it affects.
     pub fn warnings(&self, now: WallTime) -> Vec<String> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = lock(&self.0);
         let mut due: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for (process, expiries) in known.iter() {
             for warning in expiries.iter().filter_map(|expiry| expiry.warning(now)) {
@@ -41,25 +41,19 @@ pub(crate) async fn poll(api: Api, workers: HttpsClient) {
         let mut found: Vec<(String, Vec<Expiry>)> = nodes
             .filter_map(|it| Some((format!("node in {}", it.region), it.credentials?.expiries)))
             .collect();
-        let sessions: Vec<(String, String)> = api.read_machine(|machine, _| {
-            let sessions = machine.live_workers();
-            sessions
-                .map(|it| (format!("worker in {}", it.region), it.addresses.api.clone()))
-                .collect()
+        let sessions: Vec<_> = api.read_machine(|machine, _| {
+            machine.live_workers().map(|it| (it.region.clone(), it.addresses.api.clone())).collect()
         });
-        let answers =
-            sessions.into_iter().map(|(name, address)| of_worker(&workers, name, address));
+        let answers = sessions.into_iter().map(async |(region, address)| {
+            Some((format!("worker in {region}"), worker_expiries(&workers, &address).await?))
+        });
         found.extend(join_all(answers).await.into_iter().flatten());
-        *api.expiries().0.lock().unwrap_or_else(PoisonError::into_inner) = found;
+        *lock(&api.state.expiries.0) = found;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn of_worker(
-    client: &HttpsClient,
-    name: String,
-    address: String,
-) -> Option<(String, Vec<Expiry>)> {
-    let response = client.send(&address, Request::get("/v1/certs"), REQUEST_TIMEOUT).await.ok()?;
-    Some((name, serde_json::from_slice::<Credentials>(&response.body).ok()?.expiries))
+async fn worker_expiries(client: &HttpsClient, address: &str) -> Option<Vec<Expiry>> {
+    let response = client.send(address, Request::get("/v1/certs"), REQUEST_TIMEOUT).await.ok()?;
+    Some(serde_json::from_slice::<Credentials>(&response.body).ok()?.expiries)
 }

@@ -13,22 +13,15 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{Scope, ScopeId, Tier};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::PartitionState;
-use cryptorun_platform::metrics::{CONTENT_TYPE, Metrics};
+use cryptorun_platform::metrics::CONTENT_TYPE;
 use cryptorun_platform::settings::parse_seconds;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Shared state of the health handlers.
-#[derive(Clone)]
-pub struct Health {
-    pub api: Api,
-    pub metrics: Metrics,
-}
-
-pub fn routes(health: Health) -> Router {
+pub fn routes(api: Api) -> Router {
     Router::new()
         .route("/live", get(live))
         .route("/ready", get(ready))
@@ -38,7 +31,7 @@ pub fn routes(health: Health) -> Router {
         .route("/partition", get(partition))
         .route("/health", get(full_report))
         .route("/metrics", get(metrics))
-        .with_state(health)
+        .with_state(api)
 }
 
 /// The response to `GET /health`.
@@ -46,7 +39,6 @@ pub fn routes(health: Health) -> Router {
 pub struct HealthReport {
     /// Whether this node is initialized, and has a quorum, a leader and free disk space.
     pub ready: bool,
-    /// Whether this node is the leader.
     pub leader: bool,
     /// Whether the cluster is initialized.
     pub founded: bool,
@@ -72,13 +64,13 @@ fn verdict(yes: bool, text: String) -> Response {
     (status, format!("{text}\n")).into_response()
 }
 
-async fn ready(State(health): State<Health>) -> Response {
-    let (ready, why) = health.api.readiness();
+async fn ready(State(api): State<Api>) -> Response {
+    let (ready, why) = api.readiness();
     verdict(ready, why.to_owned())
 }
 
-async fn leader(State(health): State<Health>) -> Response {
-    let now = *health.api.log().leadership().borrow();
+async fn leader(State(api): State<Api>) -> Response {
+    let now = *api.log().leadership().borrow();
     let text = match now.leader {
         _ if now.may_propose => "this node is the leader".to_owned(),
         Some(leader) => format!("node {leader} leads"),
@@ -92,14 +84,14 @@ struct HolderQuery {
     scope: String,
 }
 
-async fn holder(State(health): State<Health>, Query(query): Query<HolderQuery>) -> Response {
+async fn holder(State(api): State<Api>, Query(query): Query<HolderQuery>) -> Response {
     let Ok(id) = query.scope.parse::<ScopeId>() else {
         return (StatusCode::BAD_REQUEST, "scope must be like warm/global\n").into_response();
     };
-    let region = health.api.region().clone();
+    let region = api.region().clone();
     // Without a quorum, a lease that looks live here may already belong to another region.
-    let partitioned = health.api.partition().partition_mode;
-    let holder = health.api.read_machine(|machine, _| {
+    let partitioned = api.partition().partition_mode;
+    let holder = api.read_machine(|machine, _| {
         let scope = machine.scopes().get(&id)?;
         Some(views::live_holder(machine, scope).map(|session| session.region.clone()))
     });
@@ -118,7 +110,7 @@ struct LagQuery {
     max: String,
 }
 
-async fn lag(State(health): State<Health>, Query(query): Query<LagQuery>) -> Response {
+async fn lag(State(api): State<Api>, Query(query): Query<LagQuery>) -> Response {
     let max = match parse_seconds(&query.max) {
         Ok(max) => Millis::from(max),
         Err(why) => {
@@ -126,9 +118,9 @@ async fn lag(State(health): State<Health>, Query(query): Query<LagQuery>) -> Res
                 .into_response();
         }
     };
-    let wall = health.api.cluster_time();
-    let region = health.api.region().clone();
-    let worst = health.api.read_machine(|machine, _| {
+    let wall = api.cluster_time();
+    let region = api.region().clone();
+    let worst = api.read_machine(|machine, _| {
         machine
             .scopes()
             .values()
@@ -148,39 +140,35 @@ async fn lag(State(health): State<Health>, Query(query): Query<LagQuery>) -> Res
     }
 }
 
-async fn partition(State(health): State<Health>) -> Json<PartitionState> {
-    Json(health.api.partition())
+async fn partition(State(api): State<Api>) -> Json<PartitionState> {
+    Json(api.partition())
 }
 
-async fn full_report(State(health): State<Health>) -> Response {
-    let api = &health.api;
+async fn full_report(State(api): State<Api>) -> Response {
     let (ready, _) = api.readiness();
-    let lost = api.log().quorum_lost_for();
+    let (lost, config_drift) = (api.log().quorum_lost_for(), api.config_drift());
     let report = api.read_machine(|machine, index| HealthReport {
         ready,
         leader: api.log().leadership().borrow().may_propose,
         founded: machine.cluster().is_some(),
         partition: api.partition_of(machine, lost),
         index,
-        scopes: machine
-            .scopes()
-            .values()
-            .map(|scope| {
-                let holder = views::live_holder(machine, scope);
-                let holder = holder.map_or("nobody".to_owned(), |s| s.region.to_string());
-                (scope.id.to_string(), format!("{}, held by {holder}", scope.phase))
-            })
-            .collect(),
+        scopes: machine.scopes().values().map(|scope| describe_scope(machine, scope)).collect(),
         diagnoses: views::diagnoses(machine, lost).iter().map(|d| d.class.to_string()).collect(),
-        config_drift: Vec::new(),
+        config_drift,
     });
-    let report = HealthReport { config_drift: api.config_drift(), ..report };
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(report)).into_response()
 }
 
-async fn metrics(State(health): State<Health>) -> Response {
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], health.metrics.render()).into_response()
+/// Returns a scope's name, and its phase and holder as text.
+fn describe_scope(machine: &Machine, scope: &Scope) -> (String, String) {
+    let holder = views::live_holder(machine, scope).map_or("nobody", |it| it.region.as_str());
+    (scope.id.to_string(), format!("{}, held by {holder}", scope.phase))
+}
+
+async fn metrics(State(api): State<Api>) -> Response {
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], api.deps().metrics.render()).into_response()
 }
 
 /// Returns how long the quorum must be lost before partition mode begins: two election timeouts.

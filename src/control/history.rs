@@ -23,12 +23,13 @@ use cryptorun_core::model::scope::Scope;
 use cryptorun_core::model::session::{Session, SessionKey};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::lock;
 use cryptorun_platform::disk::{Disk, DiskFile, OpenMode};
 use delta::DeltaBase;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
 pub const DAYS_MAX: usize = 90;
@@ -241,13 +242,8 @@ impl ReportHistory {
             file.write_at(b"\n", end)?;
             end += 1;
         }
-        Ok(OpenDay {
-            day: day.to_owned(),
-            file,
-            end,
-            has_snapshot: false,
-            delta_base: DeltaBase::default(),
-        })
+        let (day, delta_base) = (day.to_owned(), DeltaBase::default());
+        Ok(OpenDay { day, file, end, has_snapshot: false, delta_base })
     }
 
     fn prune(&self, today: &str) -> io::Result<()> {
@@ -379,7 +375,7 @@ impl ReportHistory {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<OpenDay>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.current)
     }
 }
 
@@ -410,17 +406,17 @@ pub(crate) fn day_of(at: WallTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::world::region_record;
     use cryptorun_core::model::report::RegionFault;
     use cryptorun_core::types::time::LogTime;
     use cryptorun_platform::disk::RealDisk;
 
+    fn own_report(region: &str, committed: Option<u64>) -> Box<OwnReport> {
+        Box::new(OwnReport { region: region.into(), report: RegionReport::default(), committed })
+    }
+
     fn report(at: u64) -> HistoryLine {
-        let own = OwnReport {
-            region: "us-east-1".into(),
-            report: RegionReport::default(),
-            committed: None,
-        };
-        HistoryLine { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
+        HistoryLine { at: WallTime(at), what: LineBody::Report(own_report("us-east-1", None)) }
     }
 
     fn all(history: &ReportHistory, start: u64, end: u64) -> Vec<HistoryLine> {
@@ -431,16 +427,14 @@ mod tests {
 
     #[test]
     fn lines_are_read_by_day_and_torn_lines_are_skipped() {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-        let history = ReportHistory::open(disk.clone(), u64::MAX).unwrap();
+        let (dir, history) = in_folder();
         for at in [1, DAY_MS - 1, DAY_MS, 3 * DAY_MS] {
             history.append(&report(at)).unwrap();
         }
         let path = dir.path().join("history/1970-01-04.jsonl");
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(&path, [&whole[..], b"{\"at\":2592"].concat()).unwrap();
-        let again = ReportHistory::open(disk, u64::MAX).unwrap();
+        let again = ReportHistory::open(history.disk.clone(), u64::MAX).unwrap();
         again.append(&report(3 * DAY_MS + 5)).unwrap();
         assert_eq!(all(&again, 0, 4 * DAY_MS).len(), 5);
         assert_eq!(all(&again, 2 * DAY_MS, 4 * DAY_MS).len(), 2);
@@ -465,14 +459,8 @@ mod tests {
             [RegionFault::Disk, RegionFault::Errors, RegionFault::Clock, RegionFault::Load];
         let venue = RegionFault::Venue("kraken".to_owned());
         let since = |trouble| (trouble, LogTime(7));
-        let region = RegionRecord {
-            name: "us-east-1".into(),
-            link: Default::default(),
-            report: Default::default(),
-            reported_at: None,
-            clock_wrong_at: None,
-            troubles: troubles.into_iter().chain([venue]).map(since).collect(),
-        };
+        let troubles = troubles.into_iter().chain([venue]).map(since).collect();
+        let region = RegionRecord { troubles, reported_at: None, ..region_record("us-east-1", 0) };
         let records = Records { whole: true, regions: vec![region], ..Records::default() };
         let line = HistoryLine { at: WallTime(1_000), what: LineBody::Records(Box::new(records)) };
         history.append(&line).unwrap();
@@ -487,10 +475,7 @@ mod tests {
         history.append(&records(1, true)).unwrap();
         assert!(!history.needs_full_records(WallTime(2)));
         history.append(&report(DAY_MS)).unwrap();
-        assert!(
-            history.needs_full_records(WallTime(DAY_MS + 1)),
-            "a report is in the file, no records"
-        );
+        assert!(history.needs_full_records(WallTime(DAY_MS + 1)), "the file has only a report");
         history.append(&records(DAY_MS + 1, false)).unwrap();
         assert!(history.needs_full_records(WallTime(DAY_MS + 2)), "only what changed");
         history.append(&records(DAY_MS + 2, true)).unwrap();
@@ -498,20 +483,13 @@ mod tests {
         let last = |at: u64| history.last_snapshot_time(WallTime(0), WallTime(at)).unwrap();
         assert_eq!(last(DAY_MS + 2), Some(WallTime(DAY_MS + 2)));
         assert_eq!(last(DAY_MS + 1), Some(WallTime(1)), "from the day before");
-        assert_eq!(
-            history.last_snapshot_time(WallTime(DAY_MS), WallTime(DAY_MS + 1)).unwrap(),
-            None
-        );
+        let same_day = history.last_snapshot_time(WallTime(DAY_MS), WallTime(DAY_MS + 1));
+        assert_eq!(same_day.unwrap(), None);
     }
 
     #[test]
     fn header_is_parsed_from_the_first_bytes() {
-        let own = OwnReport {
-            region: "us-east-1".into(),
-            report: RegionReport::default(),
-            committed: Some(1),
-        };
-        let late = HistoryLine { at: WallTime(9), what: LineBody::Late(Box::new(own)) };
+        let late = HistoryLine { what: LineBody::Late(own_report("us-east-1", Some(1))), ..report(9) };
         for (line, kind) in [
             (report(9), LineKind::Report),
             (late, LineKind::Late),
@@ -529,14 +507,8 @@ mod tests {
     #[test]
     fn lines_longer_than_the_buffer_are_read_intact() {
         let (_dir, history) = in_folder();
-        let mut own = OwnReport {
-            region: "r".repeat(3 * READ_BUFFER_BYTES).into(),
-            report: RegionReport::default(),
-            committed: None,
-        };
-        let long = HistoryLine { at: WallTime(1), what: LineBody::Report(Box::new(own.clone())) };
-        own.region = "us-east-1".into();
-        let short = HistoryLine { at: WallTime(2), what: LineBody::Report(Box::new(own)) };
+        let what = LineBody::Report(own_report(&"r".repeat(3 * READ_BUFFER_BYTES), None));
+        let (long, short) = (HistoryLine { at: WallTime(1), what }, report(2));
         for line in [&short, &long, &short] {
             history.append(line).unwrap();
         }
@@ -545,9 +517,7 @@ mod tests {
 
     #[test]
     fn past_day_is_compressed_and_reads_the_same() {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-        let history = ReportHistory::open(disk.clone(), u64::MAX).unwrap();
+        let (dir, history) = in_folder();
         for second in 0..2_000 {
             history.append(&report(1_000 * second)).unwrap();
         }
@@ -563,7 +533,7 @@ mod tests {
         assert_eq!(all(&history, 0, 2 * DAY_MS), lines);
 
         std::fs::write(&path, b"left by a crash").unwrap();
-        let again = ReportHistory::open(disk, u64::MAX).unwrap();
+        let again = ReportHistory::open(history.disk.clone(), u64::MAX).unwrap();
         assert!(!path.exists());
         assert_eq!(all(&again, 0, 2 * DAY_MS), lines);
     }
@@ -582,9 +552,7 @@ mod tests {
 
     #[test]
     fn oldest_days_are_removed_at_the_retention_limit() {
-        let dir = tempfile::tempdir().unwrap();
-        let history =
-            ReportHistory::open(Arc::new(RealDisk::new(dir.path().to_owned())), u64::MAX).unwrap();
+        let (_dir, history) = in_folder();
         for day in 0..DAYS_MAX as u64 + 5 {
             history.append(&report(day * DAY_MS)).unwrap();
         }

@@ -23,20 +23,20 @@ mod sessions;
 pub use answer::Limiter;
 pub use dispatch::Dispatcher;
 pub use routes::{ROUTES, Route};
-pub(crate) use routes::{require_role_everywhere, route};
+pub(crate) use routes::route;
 
 use crate::api::Api;
-use crate::caller::{Caller, Permission};
-use crate::health::{self, Health};
+use crate::caller::{Caller, Permission, check};
+use crate::health;
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
 use axum::extract::{Request, State};
-use axum::middleware;
-use axum::middleware::Next;
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::model::users::Role;
 use cryptorun_core::types::feature::HEALTH_ROLE_SINCE;
 use cryptorun_platform::net::Peer;
+use extract::ApiCall;
+use json::{Json, JsonResult};
 use std::ops::Deref;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -67,32 +67,21 @@ impl Deref for HttpState {
     }
 }
 
-/// Builds a router with the admin API and the health routes.
-pub fn router(api: Api, health: Health, limiter: Limiter, stop: CancellationToken) -> Router {
-    dispatcher(api, health, limiter, stop).into_router()
-}
-
-/// Like [`router`], but with a fast path for the most frequent requests.
-pub fn dispatcher(
-    api: Api,
-    health: Health,
-    limiter: Limiter,
-    stop: CancellationToken,
-) -> Dispatcher {
+/// Builds the request handler for the admin API and the health routes.
+pub fn dispatcher(api: Api, limiter: Limiter, stop: CancellationToken) -> Dispatcher {
     let scope_cache = reads::ScopeCache::default();
     let web = HttpState(Arc::new(HttpStateInner { api, limiter, stop, scope_cache }));
-    Dispatcher::new(web.clone(), routes(web, health))
+    Dispatcher { router: router(web.clone()), web }
 }
 
-fn routes(web: HttpState, health: Health) -> Router {
+fn router(web: HttpState) -> Router {
     let v1 = routes::router(&web)
         .fallback(answer::no_route)
         .method_not_allowed_fallback(answer::no_method)
         .with_state(web.clone());
-    health::routes(health)
+    health::routes(web.api.clone())
         .route_layer(middleware::from_fn_with_state(web.clone(), guard_health))
         .merge(v1)
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state(web, answer::middleware))
 }
 
@@ -101,7 +90,7 @@ async fn guard_health(State(web): State<HttpState>, request: Request, next: Next
     let may_read = |peer: &Peer| {
         let caller = Caller::new(Arc::clone(&peer.id), None)?;
         web.api.read_machine(|machine, _| match machine.has_cluster_version(HEALTH_ROLE_SINCE) {
-            true => caller.check(machine, Permission::RoleOrWorker(Role::Reader), None, None),
+            true => check(&caller.actor, machine, Permission::RoleOrWorker(Role::Reader), None, None),
             false => Ok(()),
         })
     };

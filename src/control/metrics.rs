@@ -18,9 +18,10 @@ use cryptorun_core::model::scope::{Scope, ScopeId, Tier};
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::time::{LogTime, Millis, WallTime};
+use cryptorun_platform::lock;
 use cryptorun_platform::metrics::Metrics;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex};
 
 /// Registers the control plane metrics. Counters include only events after this call.
 pub fn export(api: &Api, metrics: &Metrics) {
@@ -38,11 +39,14 @@ pub fn export(api: &Api, metrics: &Metrics) {
         metrics.partition_mode.set([partition.region.as_str()], in_partition);
         let lost = api.log().quorum_lost_for();
         api.read_machine(|machine, _| {
-            update_metrics(machine, wall, metrics);
-            counted
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .update_counters(machine, metrics);
+            scopes(machine, wall, metrics);
+            regions(machine, metrics);
+            sinks(machine, metrics);
+            promotions(machine, metrics);
+            calls(machine, metrics);
+            reviews(machine, metrics);
+            let mut counted = lock(&counted);
+            counted.update_counters(machine, metrics);
             diagnoses(&views::diagnoses(machine, lost), metrics);
         });
     });
@@ -52,14 +56,6 @@ fn seconds(span: Millis) -> f64 {
     std::time::Duration::from_millis(span.0).as_secs_f64()
 }
 
-fn update_metrics(machine: &Machine, wall: WallTime, metrics: &Metrics) {
-    scopes(machine, wall, metrics);
-    regions(machine, metrics);
-    sinks(machine, metrics);
-    promotions(machine, metrics);
-    calls(machine, metrics);
-    reviews(machine, metrics);
-}
 
 fn reviews(machine: &Machine, metrics: &Metrics) {
     for id in machine.scopes().keys() {

@@ -16,8 +16,7 @@ use crate::drivers::DeliveryError;
 use crate::log::{Proposal, read_machine};
 use cryptorun_core::machine::notify::due::calls;
 use cryptorun_core::model::command::{Command, NotificationResult};
-use cryptorun_core::model::notify::Event;
-use cryptorun_core::model::notify::{CallKey, PendingDelivery};
+use cryptorun_core::model::notify::{CallKey, Event, PendingDelivery};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::boxed;
@@ -43,7 +42,7 @@ pub async fn run(api: Api) {
 }
 
 async fn while_leading(api: &Api) {
-    let mut leadership = api.deps().log.leadership();
+    let mut leadership = api.log().leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
@@ -79,7 +78,7 @@ async fn lead(api: &Api) {
         // Record incidents first, so that a request caused by an incident does not send a separate page.
         incidents.update(api).await;
         last_change.mark_unchanged();
-        let now = api.deps().platform.clock.boot();
+        let now = api.boot_time();
         let local = api.local_view();
         let (due, is_recorded) = read_machine(api.log(), |machine, _| {
             let due = calls(machine);
@@ -131,8 +130,7 @@ async fn attempt_delivery(
     // A failure is recorded again when its cause changes.
     if delivery.is_ok() || refused || call.failed != result.failed {
         let command = Command::NotificationResult(result);
-        let proposal = Proposal { actor: Actor::Controller, via: None, request: None, command };
-        match api.deps().log.propose(proposal).await {
+        match api.log().propose(Proposal::new(Actor::Controller, command)).await {
             Ok(committed) => {
                 if let Err(refusal) = committed.answer {
                     tracing::warn!(notice = %key.notice, %refusal, "delivery receipt refused");
@@ -143,7 +141,7 @@ async fn attempt_delivery(
             }
         }
     }
-    let now = api.deps().platform.clock.boot();
+    let now = api.boot_time();
     let wait = match delivery {
         Ok(()) => POLL_INTERVAL,
         Err(_) => {

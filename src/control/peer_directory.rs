@@ -6,10 +6,11 @@
 
 use crate::log::{ReplicatedLog, read_machine};
 use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::lock;
 use cryptorun_platform::framed::{FramedPeers, PeerTarget};
 use cryptorun_raft::{Member, Members, Node};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Manages the connections to other nodes.
 pub trait PeerDirectory: Send + Sync + 'static {
@@ -88,18 +89,12 @@ impl AddressBook {
 
     fn update_peers(&self, members: &Members, configured: &BTreeMap<u64, String>) {
         let met = {
-            let mut met = self.candidates.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut met = lock(&self.candidates);
             met.retain(|node, _| !members.nodes.contains_key(node));
             met.clone()
         };
-        let known: BTreeSet<u64> = self
-            .routes
-            .file
-            .keys()
-            .chain(members.nodes.keys())
-            .chain(met.keys())
-            .copied()
-            .collect();
+        let known = self.routes.file.keys().chain(members.nodes.keys()).chain(met.keys());
+        let known: BTreeSet<u64> = known.copied().collect();
         for node in self.peers.status().into_keys().filter(|node| !known.contains(node)) {
             self.peers.set_peer(node, None);
         }
@@ -108,10 +103,8 @@ impl AddressBook {
             if let Some(at) = member.or(met.get(&node)).or(self.routes.file.get(&node)) {
                 // Raft's membership keeps the address from when the node joined.
                 let raft = configured.get(&node).unwrap_or(&at.raft).clone();
-                self.peers.set_peer(
-                    node,
-                    Some(self.routes.target_for(node, &Member { raft, ..at.clone() })),
-                );
+                let target = self.routes.target_for(node, &Member { raft, ..at.clone() });
+                self.peers.set_peer(node, Some(target));
             }
         }
     }
@@ -122,7 +115,7 @@ impl PeerDirectory for AddressBook {
         if node == self.own {
             return;
         }
-        self.candidates.lock().unwrap_or_else(PoisonError::into_inner).insert(node, at.clone());
+        lock(&self.candidates).insert(node, at.clone());
         self.peers.set_peer(node, Some(self.routes.target_for(node, at)));
     }
 }

@@ -3,14 +3,17 @@
 //! `type` is stable, and ends in a code that programs may match on. A 4xx status is a definite rejection, 503 means
 //! that nothing changed and a retry is safe, and 504 means that the outcome is unknown.
 
-use crate::log::{ProposeError, RaftReadError};
+use crate::log::{MemberError, ProposeError, RaftReadError};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::{Actor, Role};
 use cryptorun_core::wire::Problem;
+use std::fmt::Display;
 
 /// The prefix of every problem's `type`.
 pub const PROBLEM_BASE: &str = "https://cryptorun.dev/problems/";
+
+pub type ApiResult<T> = Result<T, ApiError>;
 
 /// The reason why an API request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,16 +25,16 @@ pub enum ApiError {
     #[error("{}", missing_role_refusal(who, *role))]
     NotAllowed { who: String, role: Role },
     /// Access is denied for a reason other than a missing role.
-    #[error("{why}")]
-    Forbidden { why: String },
+    #[error("{0}")]
+    Forbidden (String),
     /// The request is malformed or invalid.
-    #[error("{why}")]
-    BadRequest { why: String },
-    #[error("{what}")]
-    NotFound { what: String },
+    #[error("{0}")]
+    BadRequest (String),
+    #[error("{0}")]
+    NotFound(String),
     /// The request conflicts with the current state.
-    #[error("{why}")]
-    Conflict { why: String },
+    #[error("{0}")]
+    Conflict (String),
     /// Only the leader serves this request, and another node is the leader.
     #[error("node {node} is the leader; send the request there")]
     NotLeader {
@@ -51,8 +54,8 @@ pub enum ApiError {
     #[error("no leader is known to this node; nothing was changed")]
     NoLeader,
     /// The leader's disk is full. Nothing was changed.
-    #[error("{why}; nothing was changed")]
-    NoSpace { why: String },
+    #[error("{0}; nothing was changed")]
+    NoSpace (String),
     /// Too many proposals are pending. Nothing was changed.
     #[error("too many requests are waiting; nothing was changed")]
     Overloaded,
@@ -66,13 +69,13 @@ pub enum ApiError {
     #[error("the outcome is unknown: the command was sent and no response arrived")]
     OutcomeUnknown,
     /// This node cannot serve the request yet, for example because no quorum confirmed the read.
-    #[error("{why}")]
-    NotReady { why: String },
+    #[error("{0}")]
+    NotReady (String),
     /// This node is shutting down.
     #[error("this node is stopping; nothing was changed")]
     Stopping,
-    #[error("{why}")]
-    Internal { why: String },
+    #[error("{0}")]
+    Internal (String),
 }
 
 impl From<Refusal> for ApiError {
@@ -86,12 +89,18 @@ impl From<ProposeError> for ApiError {
         match error {
             ProposeError::NotLeader { leader } => Self::NotLeader { node: leader, api: None },
             ProposeError::NoLeader => Self::NoLeader,
-            full @ ProposeError::NoSpace(_) => Self::NoSpace { why: full.to_string() },
+            full @ ProposeError::NoSpace(_) => Self::NoSpace(full.to_string()),
             ProposeError::Overloaded => Self::Overloaded,
-            ProposeError::TooLarge(why) => Self::BadRequest { why },
+            ProposeError::TooLarge(reason) => Self::bad_request(reason),
             ProposeError::OutcomeUnknown => Self::OutcomeUnknown,
             ProposeError::Stopped => Self::Stopping,
         }
+    }
+}
+
+impl From<MemberError> for ApiError {
+    fn from(error: MemberError) -> Self {
+        Self::conflict(error)
     }
 }
 
@@ -101,15 +110,15 @@ impl From<RaftReadError> for ApiError {
             RaftReadError::Stopped => Self::Stopping,
             RaftReadError::NoLeader | RaftReadError::NoQuorum | RaftReadError::TooSlow { .. } => {
                 let why = "no quorum confirmed the read, or nothing commits; ?consistency=stale reads this node's own state";
-                Self::NotReady { why: why.to_owned() }
+                Self::not_ready(why)
             }
         }
     }
 }
 
 impl ApiError {
-    pub fn forbidden(why: impl Into<String>) -> Self {
-        Self::Forbidden { why: why.into() }
+    pub fn forbidden(reason: impl Display) -> Self {
+        Self::Forbidden(reason.to_string())
     }
 
     pub fn not_allowed(actor: &Actor, role: Role) -> Self {
@@ -120,15 +129,27 @@ impl ApiError {
     pub fn no_local_state() -> Self {
         let why = "the cluster is not initialized, or this node has not joined it yet; \
                    to create one, run: cryptorun cluster init";
-        Self::NotReady { why: why.to_owned() }
+        Self::not_ready(why)
     }
 
-    pub fn bad_request(why: impl Into<String>) -> Self {
-        Self::BadRequest { why: why.into() }
+    pub fn bad_request(reason: impl Display) -> Self {
+        Self::BadRequest(reason.to_string())
     }
 
-    pub fn not_found(what: impl Into<String>) -> Self {
-        Self::NotFound { what: what.into() }
+    pub fn not_found(reason: impl Display) -> Self {
+        Self::NotFound(reason.to_string())
+    }
+
+    pub fn conflict(reason: impl Display) -> Self {
+        Self::Conflict(reason.to_string())
+    }
+
+    pub fn not_ready(reason: impl Display) -> Self {
+        Self::NotReady(reason.to_string())
+    }
+
+    pub fn internal(reason: impl Display) -> Self {
+        Self::Internal(reason.to_string())
     }
 
     /// Returns the error code that ends the problem's `type`.
@@ -201,16 +222,7 @@ impl ApiError {
                      {group} --target {to}"
                 ));
             }
-            Self::Refused(_)
-            | Self::NotAllowed { .. }
-            | Self::Forbidden { .. }
-            | Self::BadRequest { .. }
-            | Self::NotFound { .. }
-            | Self::Conflict { .. }
-            | Self::Moved { .. }
-            | Self::TooLarge { .. }
-            | Self::NotReady { .. }
-            | Self::Internal { .. } => return None,
+            _ => return None,
         };
         Some(text.to_owned())
     }

@@ -190,8 +190,6 @@ mod tests {
     use crate::settings::read_cluster_text;
     use cryptorun_core::model::config::{Cluster, ClusterId};
     use cryptorun_core::model::record::Record;
-    use cryptorun_core::model::report::RegionRecord;
-    use cryptorun_core::types::time::LogTime;
     use cryptorun_raft::state_machine::changes::Subscribers;
 
     const EAST: &str = "us-east-1";
@@ -200,14 +198,7 @@ mod tests {
     const DUE: FlushOptions = FlushOptions { due: true, whole: false };
 
     fn region(name: &str, at: u64) -> Record {
-        Record::Region(RegionRecord {
-            name: name.into(),
-            link: Link::Connected,
-            report: Default::default(),
-            reported_at: Some(LogTime(at)),
-            clock_wrong_at: None,
-            troubles: Default::default(),
-        })
+        Record::Region(crate::tests::world::region_record(name, at))
     }
 
     fn names(records: Option<Records>) -> Option<Vec<String>> {
@@ -233,16 +224,9 @@ mod tests {
         machine.load(region(WEST, 2));
         let east = BTreeSet::from([RecordKey::Clock, RecordKey::Region(EAST.into())]);
         followers.record(&east);
-        assert!(
-            names(unwritten.take(&machine, 2, LATER)).is_some(),
-            "the first link state is urgent"
-        );
+        assert!(unwritten.take(&machine, 2, LATER).is_some(), "the first link state is urgent");
         followers.record(&east);
-        assert_eq!(
-            names(unwritten.take(&machine, 3, LATER)),
-            None,
-            "a non-urgent change is deferred"
-        );
+        assert_eq!(unwritten.take(&machine, 3, LATER), None, "a non-urgent change is deferred");
         assert_eq!(names(unwritten.take(&machine, 3, DUE)).unwrap(), [EAST]);
         assert_eq!(names(unwritten.take(&machine, 3, DUE)).unwrap(), [""; 0]);
         followers.record_all();

@@ -3,16 +3,14 @@
 use crate::api::{Api, ApiDeps, PeerAddress};
 use crate::caller::node_number;
 use crate::drivers::Drivers;
-use crate::health::{self, Health};
 use crate::history::ReportHistory;
 use crate::http::{self, Limiter};
-use crate::log::ReplicatedLog;
 use crate::peer_directory::{AddressBook, PeerRoutes};
 use crate::peer_rpc::PeerHandler;
-use crate::settings::NodeSettings;
+use crate::settings::{NodeSettings, PeerSettings};
 use crate::watch::LeaseWatch;
 use crate::{
-    access_denials, clock_sync, controller, detector, expiries, metrics, notifier, recorder, upkeep,
+    access_denials, clock_sync, controller, detector, expiries, health, metrics, notifier, recorder, upkeep,
 };
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Timing;
@@ -28,8 +26,8 @@ use cryptorun_platform::listener::{
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::systemd;
-use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsFiles, TlsStore};
-use cryptorun_raft::{Member, Node, SledStore};
+use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore};
+use cryptorun_raft::{Member, Node, RaftSettings, SledStore};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,19 +44,11 @@ pub enum NodeStartError {
     #[error("{found} is not node {node} of {region}: the certificate and the settings disagree")]
     Identity { found: String, node: u64, region: RegionName },
     #[error("cannot use the data folder {}", path.display())]
-    Data {
-        path: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
+    Data { path: PathBuf, source: io::Error },
     #[error("the data folder {} is in use by another process", path.display())]
     InUse { path: PathBuf },
     #[error("cannot open the state store in {}", path.display())]
-    Store {
-        path: PathBuf,
-        #[source]
-        source: cryptorun_raft::state_store::StateStoreError,
-    },
+    Store { path: PathBuf, source: cryptorun_raft::state_store::StateStoreError },
     #[error("cannot open the Raft log")]
     Raft(#[from] cryptorun_raft::RaftStartError),
     /// A listening port cannot be bound.
@@ -76,20 +66,12 @@ pub enum NodeStartError {
 #[boxed]
 pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeStartError> {
     let platform = Platform::real(settings.data.clone());
-    let tls = TlsStore::load(TlsFiles {
-        cert: settings.tls.cert.clone(),
-        key: settings.tls.key.clone(),
-        ca: settings.tls.ca.clone(),
-        crl: settings.tls.crl.clone(),
-    })?;
+    let tls = TlsStore::load(settings.tls.clone())?;
     let id = tls.id();
     let own = node_number(&id.id) == Some(settings.node);
     if id.class != Class::Node || !own || id.region != settings.region.as_str() {
-        return Err(NodeStartError::Identity {
-            found: id.to_string(),
-            node: settings.node,
-            region: settings.region,
-        });
+        let NodeSettings { node, region, .. } = settings;
+        return Err(NodeStartError::Identity { found: id.to_string(), node, region });
     }
     let _lock = lock_data_dir(&platform, &settings.data)?;
     let limits = ListenerLimits::default();
@@ -117,31 +99,26 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
         AddressBook::new(peers.clone(), settings.node, PeerRoutes { file: known.clone(), relays });
     let node = open(&settings, &platform, &id.cluster, known, peers).await?;
     platform.spawn.spawn("peer directory", Box::pin(book.clone().follow(node.clone())));
-    let log: Arc<dyn ReplicatedLog> = node.clone();
     let history = ReportHistory::open(platform.disk.clone(), settings.history_bytes_max)
         .map_err(|source| NodeStartError::Data { path: settings.data.join("history"), source })?;
     let notification_sender = Drivers::new(platform.clock.clone(), settings.programs.clone())
         .map_err(NodeStartError::Client)?;
+    let addresses = settings.peers.iter().map(|p| (p.node, PeerAddress { region: p.region.clone(), api: p.api.clone() }));
     let api = Api::new(ApiDeps {
-        log: log.clone(),
-        platform: platform.clone(),
+        log: node.clone(),
+        platform,
         region: settings.region.clone(),
         name: id.id.clone(),
         profile: settings.profile,
         peer_directory: book,
         tls: Some(tls.clone()),
-        peers: settings
-            .peers
-            .iter()
-            .map(|p| (p.node, PeerAddress { region: p.region.clone(), api: p.api.clone() }))
-            .collect(),
+        peers: addresses.collect(),
         leases: LeaseWatch::default(),
         history: Arc::new(history),
-        metrics: metrics.clone(),
+        metrics,
         notification_sender: Arc::new(notification_sender),
     });
-    let service = Service { api, log, node, metrics, platform, tls };
-    service.serve(api_port, raft_port, health_port, &settings, shutdown).await
+    serve(&api, &node, &tls, (api_port, raft_port, health_port), &settings, shutdown).await
 }
 
 impl NodeStartError {
@@ -150,13 +127,7 @@ impl NodeStartError {
         match self {
             Self::Identity { .. } => 2,
             Self::Raft(error) => error.exit_code(),
-            Self::Tls(_)
-            | Self::Listen(_)
-            | Self::Client(_)
-            | Self::Data { .. }
-            | Self::InUse { .. }
-            | Self::Store { .. }
-            | Self::Disk(_) => 8,
+            _ => 8,
         }
     }
 }
@@ -175,20 +146,13 @@ fn lock_data_dir(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, 
 fn known(settings: &NodeSettings, own: &str) -> BTreeMap<u64, Member> {
     // A cluster's node certificates share one naming scheme: `1, 2, 3` or `n1, n2, n3`.
     let prefix = own.trim_end_matches(|c: char| c.is_ascii_digit());
-    let mut known: BTreeMap<u64, Member> = settings
-        .peers
-        .iter()
-        .map(|peer| {
-            let member = Member {
-                region: peer.region.clone(),
-                name: format!("{prefix}{}", peer.node),
-                raft: peer.raft.clone(),
-                api: peer.api.clone(),
-                disk: None,
-            };
-            (peer.node, member)
-        })
-        .collect();
+    let member = |peer: &PeerSettings| Member {
+        region: peer.region.clone(),
+        name: format!("{prefix}{}", peer.node),
+        raft: peer.raft.clone(),
+        api: peer.api.clone(),
+        disk: None,
+    };
     let me = Member {
         region: settings.region.clone(),
         name: own.to_owned(),
@@ -196,8 +160,7 @@ fn known(settings: &NodeSettings, own: &str) -> BTreeMap<u64, Member> {
         api: settings.listen.api.to_string(),
         disk: None,
     };
-    known.insert(settings.node, me);
-    known
+    settings.peers.iter().map(|peer| (peer.node, member(peer))).chain([(settings.node, me)]).collect()
 }
 
 async fn open(
@@ -207,78 +170,51 @@ async fn open(
     known: BTreeMap<u64, Member>,
     peers: Arc<FramedPeers>,
 ) -> Result<Arc<Node>, NodeStartError> {
-    let data = |source| NodeStartError::Data { path: settings.data.clone(), source };
-    platform.disk.create_dir_all(Path::new("")).map_err(data)?;
     let place = settings.data.join("machine");
     let store = SledStore::open(&place)
         .map_err(|source| NodeStartError::Store { path: place.clone(), source })?;
-    let raft = cryptorun_raft::RaftSettings::new(
-        settings.node,
-        cluster,
-        PathBuf::from("raft"),
-        Timing::of(settings.profile),
-        known,
-    );
+    let timing = Timing::of(settings.profile);
+    let raft = RaftSettings::new(settings.node, cluster, PathBuf::from("raft"), timing, known);
     Ok(Arc::new(Node::start(raft, platform.clone(), peers, Arc::new(store)).await?))
 }
 
-/// The components of a running node.
-struct Service {
-    api: Api,
-    log: Arc<dyn ReplicatedLog>,
-    node: Arc<Node>,
-    metrics: Metrics,
-    platform: Platform,
-    tls: Arc<TlsStore>,
-}
-
-impl Service {
-    async fn serve(
-        self,
-        api_port: MtlsListener,
-        raft_port: MtlsListener,
-        health_port: PlainListener,
-        settings: &NodeSettings,
-        shutdown: Shutdown,
-    ) -> Result<(), NodeStartError> {
-        let stop = CancellationToken::new();
-        let spawn = self.platform.spawn.clone();
-        self.log.set_forward_handler(Arc::new(PeerHandler(self.api.clone())));
-        metrics::export(&self.api, &self.metrics);
-        self.api.deps().leases.follow(self.log.clone(), &*spawn);
-        let health = Health { api: self.api.clone(), metrics: self.metrics.clone() };
-        let plain = health::routes(health.clone());
+/// Runs the node's tasks and listeners until shutdown or a disk failure.
+async fn serve(
+    api: &Api,
+    node: &Node,
+    tls: &Arc<TlsStore>,
+    (api_port, raft_port, health_port): (MtlsListener, MtlsListener, PlainListener),
+    settings: &NodeSettings,
+    shutdown: Shutdown,
+) -> Result<(), NodeStartError> {
+    let ApiDeps { log, platform, history, leases, .. } = api.deps();
+    let (stop, spawn) = (CancellationToken::new(), &platform.spawn);
+    log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
+    metrics::export(api, &api.deps().metrics);
+    leases.follow(log.clone(), &**spawn);
+    let plain = health::routes(api.clone());
         let limiter = Limiter::new(settings.requests_per_second);
-        let dispatcher = http::dispatcher(self.api.clone(), health, limiter, stop.clone());
+        let dispatcher = http::dispatcher(api.clone(), limiter, stop.clone());
 
-        let logins = self.tls.refusals().logins();
-        let peers = serve_framed(raft_port, self.node.service(), stop.clone());
+        let logins = tls.refusals().logins();
+        let peers = serve_framed(raft_port, node.service(), stop.clone());
         let set_clock = settings.set_clock.clone();
-        let workers = HttpsClient::new(&self.tls, Expect::workers(&self.tls.id().cluster));
-        let tasks = [
-            spawn.spawn("expiries", Box::pin(expiries::poll(self.api.clone(), workers))),
+        let workers = HttpsClient::new(tls, Expect::workers(&tls.id().cluster));
+        let recorder = recorder::record(log.clone(), platform.clone(), history.clone());
+    let tasks = [
+            spawn.spawn("expiries", Box::pin(expiries::poll(api.clone(), workers))),
             spawn.spawn("peers", Box::pin(peers)),
             spawn.spawn("health", Box::pin(serve_http(health_port, plain, stop.clone()))),
-            spawn.spawn("credentials", Box::pin(self.tls.clone().watch(stop.clone()))),
-            spawn.spawn("detector", Box::pin(detector::detect(self.api.clone()))),
-            spawn.spawn("upkeep", Box::pin(upkeep::run(self.api.clone()))),
-            spawn.spawn("access denials", Box::pin(access_denials::run(self.api.clone()))),
-            spawn.spawn("clock sync", Box::pin(clock_sync::run(self.api.clone(), set_clock))),
-            spawn.spawn("notifier", Box::pin(notifier::run(self.api.clone()))),
-            spawn.spawn("logins", Box::pin(access_denials::watch_logins(self.api.clone(), logins))),
-            spawn.spawn(
-                "controller",
-                Box::pin(controller::control(self.log.clone(), self.platform.clone())),
-            ),
-            spawn.spawn(
-                "recorder",
-                Box::pin(recorder::record(
-                    self.log.clone(),
-                    self.platform.clone(),
-                    self.api.deps().history.clone(),
-                )),
-            ),
-        ];
+            spawn.spawn("credentials", Box::pin(tls.clone().watch(stop.clone()))),
+            spawn.spawn("detector", Box::pin(detector::detect(api.clone()))),
+            spawn.spawn("upkeep", Box::pin(upkeep::run(api.clone()))),
+            spawn.spawn("access denials", Box::pin(access_denials::run(api.clone()))),
+            spawn.spawn("clock sync", Box::pin(clock_sync::run(api.clone(), set_clock))),
+            spawn.spawn("notifier", Box::pin(notifier::run(api.clone()))),
+            spawn.spawn("logins", Box::pin(access_denials::watch_logins(api.clone(), logins))),
+            spawn.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone()))),
+        spawn.spawn("recorder", Box::pin(recorder)),
+    ];
         let answers = CancellationToken::new();
         let serving =
             spawn.spawn("api", Box::pin(serve_http(api_port, dispatcher, answers.clone())));
@@ -287,7 +223,7 @@ impl Service {
 
         let failure = tokio::select! {
             () = shutdown.draining() => None,
-            failure = self.node.failed() => Some(failure),
+            failure = node.failed() => Some(failure),
         };
         if let Some(failure) = failure {
             // The node cannot work without its log. Exit, so that the supervisor restarts it.
@@ -295,7 +231,7 @@ impl Service {
         }
         tracing::info!("transferring leadership");
         tokio::select! {
-            () = self.node.shutdown() => {}
+            () = node.shutdown() => {}
             () = shutdown.stopping_now() => {}
         }
         answers.cancel();
@@ -306,6 +242,5 @@ impl Service {
         }
         tasks.iter().for_each(|task| task.abort());
         tracing::info!("node stopped");
-        Ok(())
-    }
+    Ok(())
 }

@@ -16,10 +16,10 @@ mod written;
 
 pub use cluster::{cluster_of, read_cluster, read_cluster_text, sources_beside};
 pub use node::{
-    NodeListeners, NodeSettings, PeerSettings, Tls, is_name, node_of, read_node, read_node_text,
+    NodeListeners, NodeSettings, PeerSettings, is_name, node_of, read_node, read_node_text,
 };
 pub use sources::{DataSources, Dataset, read_sources, read_sources_text, sources_of};
-pub use written::{check_cluster, write_cluster};
+pub use written::{InvalidConfig, check_cluster, write_cluster};
 
 #[cfg(test)]
 mod tests;

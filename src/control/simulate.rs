@@ -80,6 +80,7 @@ type DecisionSummary = (Choice, Kind, Vec<(PredicateName, Verdict)>);
 
 impl<'w> SimulationRun<'w> {
     fn new(window: &'w SimulationWindow) -> Self {
+        let scope = &window.scope;
         Self {
             window,
             reports: 0,
@@ -91,10 +92,7 @@ impl<'w> SimulationRun<'w> {
             hasher: blake3::Hasher::new(),
             late: BTreeMap::new(),
             requests: RequestTracker::new(&window.scope, None),
-            by_policy: window
-                .policy
-                .as_deref()
-                .map(|p| RequestTracker::new(&window.scope, Some(p))),
+            by_policy: window.policy.as_deref().map(|it| RequestTracker::new(scope, Some(it))),
         }
     }
 

@@ -17,4 +17,4 @@ mod routes;
 mod sessions;
 mod solo_log;
 mod story;
-mod world;
+pub(crate) mod world;

@@ -32,7 +32,7 @@ pub async fn run(api: Api) {
             lead = None;
             continue;
         }
-        let now = boot(&api);
+        let now = Millis(api.boot_time().0 / 1_000_000);
         let lead = lead.get_or_insert_with(|| LeaderState {
             preference: PreferenceTracker::new(now),
             joint_since: None,
@@ -47,9 +47,6 @@ pub async fn run(api: Api) {
     }
 }
 
-fn boot(api: &Api) -> Millis {
-    Millis(api.deps().platform.clock.boot().0 / 1_000_000)
-}
 
 impl LeaderState {
     async fn finish_stale_membership_change(&mut self, api: &Api, now: Millis) {
@@ -89,19 +86,9 @@ impl LeaderState {
             })
         };
         // A leader in a drained region hands over to any healthy voter if no preferred region is ready.
-        let any_healthy_region = || {
-            let others = members.iter().map(|member| &member.at.region);
-            others
-                .filter(|region| *region != api.region())
-                .find(|region| is_healthy(region))
-                .cloned()
-        };
+        let others = members.iter().map(|it| &it.at.region).filter(|it| *it != api.region());
         let to = match drained {
-            true => preferred
-                .iter()
-                .find(|region| is_healthy(region))
-                .cloned()
-                .or_else(any_healthy_region),
+            true => preferred.iter().chain(others).find(|region| is_healthy(region)).cloned(),
             false => self.preference.observe(now, api.region(), &preferred, is_healthy),
         };
         let Some(to) = to else { return };

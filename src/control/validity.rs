@@ -11,8 +11,9 @@ use crate::views::holder_session;
 use cryptorun_core::model::scope::Scope;
 use cryptorun_core::types::time::{LogTime, Millis};
 use cryptorun_core::wire::ValidLease;
+use cryptorun_platform::lock;
 use cryptorun_platform::clock::{BootTime, Clock};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex};
 use std::time::Duration;
 
 /// One reading of the leader's time serves all watchers for this long.
@@ -46,7 +47,7 @@ impl LogClock {
             },
         };
         if let Some(time) = time {
-            *self.reading.lock().unwrap_or_else(PoisonError::into_inner) =
+            *lock(&self.reading) =
                 Some((time, requested_at));
         }
     }
@@ -79,6 +80,6 @@ impl LogClock {
     }
 
     fn reading(&self) -> Option<(LogTime, BootTime)> {
-        *self.reading.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.reading)
     }
 }

@@ -27,7 +27,7 @@ use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::users::{Role, more_people};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, SessionStatus, Status};
+use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, ScopeStatus, SessionStatus, Status};
 
 /// Metadata about a read, from which [`read_at`] builds the response's header.
 #[derive(Clone, Debug)]
@@ -85,22 +85,16 @@ pub fn status(
         incidents,
         todo,
         diagnoses,
-        scopes: machine
-            .scopes()
-            .values()
-            .map(|scope| {
-                scope_status(
-                    (machine, index),
-                    scope,
-                    context.wall,
-                    caller.operator(),
-                    candidate_cache,
-                )
-            })
-            .collect(),
+        scopes: scope_statuses((machine, index), context.wall, caller, candidate_cache),
         expiring: Vec::new(),
         open: open.iter().map(|promotion| promotion.id).collect(),
     }
+}
+
+/// Builds the response to `GET /v1/scopes`.
+pub fn scope_statuses(state: (&Machine, u64), wall: WallTime, caller: &Caller, cache: &CandidateCache) -> Vec<ScopeStatus> {
+    let scopes = state.0.scopes().values();
+    scopes.map(|scope| scope_status(state, scope, wall, caller.operator(), cache)).collect()
 }
 
 /// Returns whether a line of [`todo()`] concerns an incident. Each line begins with its subject.
@@ -119,21 +113,15 @@ fn is_about(incident: &ActiveIncident, line: &str, open: &[&Promotion]) -> bool 
 
 /// Returns the state machine's diagnoses, preceded by this node's loss of quorum, which only it can know.
 pub fn diagnoses(machine: &Machine, quorum_lost: Option<Millis>) -> Vec<Diagnosis> {
-    let mut found = diagnose(machine);
-    if let Some(lasting) = quorum_lost {
-        found.insert(
-            0,
-            Diagnosis {
-                class: Class::IsolatedSelf,
-                severity: Severity::Page,
-                lasting,
-                confirmed: true,
-                doubt: None,
-                evidence: vec!["this node cannot reach a majority of the voters".to_owned()],
-            },
-        );
-    }
-    found
+    let isolation = quorum_lost.map(|lasting| Diagnosis {
+        class: Class::IsolatedSelf,
+        severity: Severity::Page,
+        lasting,
+        confirmed: true,
+        doubt: None,
+        evidence: vec!["this node cannot reach a majority of the voters".to_owned()],
+    });
+    isolation.into_iter().chain(diagnose(machine)).collect()
 }
 
 /// Returns the pending actions for users, with those that this caller can take first.
@@ -231,11 +219,8 @@ fn approvers(machine: &Machine, promotion: &Promotion) -> Vec<String> {
 /// Builds the response to `GET /v1/regions`.
 pub fn regions(machine: &Machine) -> Vec<RegionStatus> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
-    cluster
-        .config
-        .regions
-        .iter()
-        .map(|(name, config)| {
+    let regions = cluster.config.regions.iter();
+    regions.map(|(name, config)| {
             let record = machine.regions().get(name);
             let reported_at = record.and_then(|record| record.reported_at);
             let (health, inputs) = health(machine, name);

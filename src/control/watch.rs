@@ -11,11 +11,12 @@ use crate::log::{ReplicatedLog, read_machine};
 use crate::validity::LogClock;
 use crate::views::live_holder;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::scope::{Scope, ScopeId};
 use cryptorun_core::wire::LeaseState;
+use cryptorun_platform::lock;
 use cryptorun_platform::spawn::Spawn;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -26,9 +27,10 @@ pub const EVENTS_MAX: usize = 4096;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's recent lease changes. Clones share the same state.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct LeaseWatch(Arc<Shared>);
 
+#[derive(Default)]
 struct Shared {
     state: Mutex<LeaseEvents>,
     /// The last log index that was checked for changes.
@@ -55,15 +57,6 @@ pub enum WatchStart {
     Gone(u64, Vec<LeaseState>),
 }
 
-impl Default for LeaseWatch {
-    fn default() -> Self {
-        Self(Arc::new(Shared {
-            state: Mutex::default(),
-            checked_index: watch::Sender::new(0),
-            clock: LogClock::default(),
-        }))
-    }
-}
 
 impl LeaseWatch {
     /// Spawns a task that tracks lease changes until the log stops.
@@ -136,28 +129,24 @@ impl LeaseWatch {
     }
 
     fn state(&self) -> MutexGuard<'_, LeaseEvents> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.state)
     }
 }
 
 /// Returns the lease state of every scope.
 pub fn states(machine: &Machine) -> BTreeMap<ScopeId, LeaseState> {
-    machine
-        .scopes()
-        .values()
-        .map(|scope| {
-            let holder = live_holder(machine, scope);
-            let state = LeaseState {
-                scope: scope.id.clone(),
-                phase: scope.phase.clone(),
-                holder: holder.map(|session| session.region.clone()),
-                session: holder.map(|session| session.key.clone()),
-                token: scope.epoch().map(|epoch| epoch.token).unwrap_or_default(),
-                assigned: scope.assigned.clone(),
-            };
-            (scope.id.clone(), state)
-        })
-        .collect()
+    let state = |scope: &Scope| {
+        let holder = live_holder(machine, scope);
+        LeaseState {
+            scope: scope.id.clone(),
+            phase: scope.phase.clone(),
+            holder: holder.map(|session| session.region.clone()),
+            session: holder.map(|session| session.key.clone()),
+            token: scope.epoch().map(|epoch| epoch.token).unwrap_or_default(),
+            assigned: scope.assigned.clone(),
+        }
+    };
+    machine.scopes().values().map(|scope| (scope.id.clone(), state(scope))).collect()
 }
 
 #[cfg(test)]
@@ -186,15 +175,9 @@ mod tests {
             watch.record(epoch * 2, at(epoch));
         }
         let last = EVENTS_MAX as u64 + 10;
-        match watch.start(Some(last * 2 - 4)) {
-            WatchStart::Changes(events) => {
-                assert_eq!(
-                    events.iter().map(|(i, _)| *i).collect::<Vec<_>>(),
-                    [last * 2 - 2, last * 2]
-                );
-            }
-            other => panic!("{other:?}"),
-        }
+        let resumed = watch.start(Some(last * 2 - 4));
+        let WatchStart::Changes(events) = resumed else { panic!("{resumed:?}") };
+        assert_eq!(events.iter().map(|(i, _)| *i).collect::<Vec<_>>(), [last * 2 - 2, last * 2]);
         assert!(matches!(watch.start(Some(19)), WatchStart::Gone(index, _) if index == last * 2));
         assert!(matches!(watch.start(Some(20)), WatchStart::Changes(_)));
         assert!(matches!(watch.start(None), WatchStart::Fresh(_, state) if state.len() == 1));
@@ -205,9 +188,7 @@ mod tests {
         let watch = LeaseWatch::default();
         watch.record(1, at(1));
         watch.record(2, at(1));
-        assert_eq!(
-            watch.start(Some(0)),
-            WatchStart::Changes(vec![(1, at(1).into_values().next().unwrap())])
-        );
+        let first = at(1).into_values().next().unwrap();
+        assert_eq!(watch.start(Some(0)), WatchStart::Changes(vec![(1, first)]));
     }
 }

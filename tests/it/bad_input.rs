@@ -1,65 +1,43 @@
 //! Tests that bad input gets an error that names the cause, and the exit code from `docs/cli.md`.
 
-use crate::program::{cryptorun, run, write_file};
+use crate::program::{assert_fails, closed_port, cryptorun, run, write_file};
 
 #[test]
 fn an_unknown_verb_is_a_usage_error() {
-    let output = run(&["replication", "failoverr"]);
-    assert_eq!(output.code, 2);
-    assert!(output.stderr.contains("failoverr"), "{}", output.stderr);
+    assert_fails("replication failoverr", 2, "failoverr");
 }
 
 #[test]
 fn malformed_window_is_a_usage_error_that_quotes_it() {
-    let output = run(&[
-        "replication",
-        "simulate",
-        "--from",
-        "eu-central",
-        "--to",
-        "us-east",
-        "--tier",
-        "warm",
-        "--window",
-        "yesterday",
-    ]);
-    assert_eq!(output.code, 2);
-    assert!(output.stderr.contains("yesterday"), "{}", output.stderr);
+    let line = "replication simulate --from eu-central --to us-east --tier warm --window yesterday";
+    assert_fails(line, 2, "yesterday");
 }
 
 #[test]
 fn missing_endpoints_error_names_the_environment_variable() {
-    let output = run(&["replication", "status", "--tier", "warm", "--region", "us-east-1"]);
-    assert_eq!(output.code, 2, "{}", output.stderr);
-    assert!(output.stderr.contains("CRYPTORUN_ENDPOINTS"), "{}", output.stderr);
+    assert_fails("replication status --tier warm --region us-east-1", 2, "CRYPTORUN_ENDPOINTS");
 }
 
 #[test]
 fn unreachable_error_lists_every_endpoint() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).display().to_string();
-    run(&["pki", "init", &at("ca"), "--cluster", "trial"]);
-    let ana = "spiffe://trial.cryptorun/cryptorun/trial/person/us-east-1/ana";
-    run(&["pki", "issue", &at("ca"), ana, &at("ana")]);
-    // Port 1 on loopback is assumed to have no listener.
+    let (pki, (_socket, port)) = (crate::pki::PkiFolder::with_user(), closed_port());
+    let endpoints = [format!("127.0.0.1:{port}"), format!("localhost:{port}")];
     let output = cryptorun(&["replication", "status"])
-        .env("CRYPTORUN_ENDPOINTS", "127.0.0.1:1,localhost:1")
-        .env("CRYPTORUN_CA", at("ana/ca.pem"))
-        .env("CRYPTORUN_CERT", at("ana/cert.pem"))
-        .env("CRYPTORUN_KEY", at("ana/key.pem"))
+        .env("CRYPTORUN_ENDPOINTS", endpoints.join(","))
+        .env("CRYPTORUN_CA", pki.at("ana/ca.pem"))
+        .env("CRYPTORUN_CERT", pki.at("ana/cert.pem"))
+        .env("CRYPTORUN_KEY", pki.at("ana/key.pem"))
         .output()
         .unwrap();
     let err = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{err}");
-    assert!(err.contains("127.0.0.1:1") && err.contains("localhost:1"), "{err}");
+    assert!(endpoints.iter().all(|endpoint| err.contains(endpoint)), "{err}");
 }
 
 #[test]
 fn missing_settings_file_is_named_in_the_error() {
     for role in ["node", "worker"] {
-        let output = run(&[role, "--config", "no/such/file.yaml"]);
-        assert_eq!(output.code, 2, "{role}: {}", output.stderr);
-        assert!(output.stderr.contains("no/such/file.yaml"), "{role}: {}", output.stderr);
+        assert_fails(&format!("{role} --config no/such/file.yaml"), 2, "no/such/file.yaml");
     }
 }
 

@@ -1,30 +1,43 @@
 //! Tests of `cryptorun pki`.
 
 use crate::program::run;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 const ANA: &str = "spiffe://trial.cryptorun/cryptorun/trial/person/us-east-1/ana";
 
+/// A temporary folder with a CA in `ca`, and ana's certificate in `ana`.
+pub struct PkiFolder(tempfile::TempDir);
+
+impl PkiFolder {
+    pub fn with_user() -> Self {
+        let pki = Self(tempfile::tempdir().unwrap());
+        assert_eq!(run(&["pki", "init", &pki.at("ca"), "--cluster", "trial"]).code, 0);
+        assert_eq!(run(&["pki", "issue", &pki.at("ca"), ANA, &pki.at("ana")]).code, 0);
+        pki
+    }
+
+    pub fn at(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
+    }
+}
+
 #[test]
 fn issued_certificate_passes_the_check() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).display().to_string();
-    assert_eq!(run(&["pki", "init", &at("ca"), "--cluster", "trial"]).code, 0);
-    assert_eq!(run(&["pki", "issue", &at("ca"), ANA, &at("ana")]).code, 0);
-    let checked = run(&["pki", "check", &at("ana")]);
+    let pki = PkiFolder::with_user();
+    let checked = run(&["pki", "check", &pki.at("ana")]);
     assert_eq!(checked.code, 0, "{}", checked.stderr);
     assert!(checked.stdout.starts_with(ANA), "{}", checked.stdout);
 }
 
 #[test]
 fn world_readable_key_is_rejected_by_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).display().to_string();
-    run(&["pki", "init", &at("ca"), "--cluster", "trial"]);
-    run(&["pki", "issue", &at("ca"), ANA, &at("ana")]);
-    let key = folder.path().join("ana/key.pem");
+    let pki = PkiFolder::with_user();
+    let key = pki.at("ana/key.pem");
     std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
-    let checked = run(&["pki", "check", &at("ana")]);
+    let checked = run(&["pki", "check", &pki.at("ana")]);
     assert_eq!(checked.code, 1);
     assert!(checked.stderr.contains("key.pem"), "{}", checked.stderr);
 }
@@ -37,8 +50,7 @@ fn invalid_spiffe_id_is_a_usage_error() {
 
 /// Returns the contents of each file in a folder, by name.
 fn folder_contents(
-    folder: &std::path::Path,
-) -> std::collections::BTreeMap<std::ffi::OsString, Vec<u8>> {
+    folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
     let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
     entries.map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap())).collect()
 }
@@ -72,14 +84,11 @@ fn no_command_overwrites_an_existing_file() {
 
 #[test]
 fn check_reports_a_revoked_certificate() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).display().to_string();
-    run(&["pki", "init", &at("ca"), "--cluster", "trial"]);
-    run(&["pki", "issue", &at("ca"), ANA, &at("ana")]);
-    run(&["pki", "revoke", &at("ca"), &at("ana/cert.pem")]);
-    assert_eq!(run(&["pki", "check", &at("ana")]).code, 0, "the folder has no revocation list yet");
-    std::fs::copy(at("ca/crl.pem"), at("ana/crl.pem")).unwrap();
-    let checked = run(&["pki", "check", &at("ana")]);
+    let pki = PkiFolder::with_user();
+    run(&["pki", "revoke", &pki.at("ca"), &pki.at("ana/cert.pem")]);
+    assert_eq!(run(&["pki", "check", &pki.at("ana")]).code, 0, "the folder has no revocation list yet");
+    std::fs::copy(pki.at("ca/crl.pem"), pki.at("ana/crl.pem")).unwrap();
+    let checked = run(&["pki", "check", &pki.at("ana")]);
     assert_eq!(checked.code, 1);
     assert!(checked.stderr.contains("is revoked"), "{}", checked.stderr);
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use tokio::net::TcpSocket;
 
 pub struct ProgramOutput {
     pub code: i32,
@@ -35,6 +36,22 @@ pub fn cryptorun(args: &[&str]) -> Command {
 
 pub fn run(args: &[&str]) -> ProgramOutput {
     cryptorun(args).output().expect("the program can be run").into()
+}
+
+/// Runs a command line whose arguments contain no spaces, and asserts its exit code and a part of its error.
+#[track_caller]
+pub fn assert_fails(line: &str, code: i32, cause: &str) {
+    let output = run(&line.split(' ').collect::<Vec<_>>());
+    assert_eq!(output.code, code, "{line}: {}", output.stderr);
+    assert!(output.stderr.contains(cause), "{line}: {}", output.stderr);
+}
+
+/// Reserves a loopback port that refuses connections for as long as the returned socket exists.
+pub fn closed_port() -> (TcpSocket, u16) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let port = socket.local_addr().unwrap().port();
+    (socket, port)
 }
 
 /// Writes a text file into `folder` and returns its path.

@@ -1,6 +1,6 @@
 //! A test fixture: a temporary operator's folder with a deployment file.
 
-use crate::program::{ProgramOutput, cryptorun};
+use crate::program::{ProgramOutput, closed_port, cryptorun};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -11,28 +11,25 @@ pub struct DeploymentFolder {
     folder: tempfile::TempDir,
     /// The address prefix of the hosts, which append 1, 2 and 3. Each fixture has its own loopback addresses.
     pub network: String,
+    /// Reserves the port that the settings give as the venue's.
+    _venue: tokio::net::TcpSocket,
 }
 
 impl DeploymentFolder {
     /// Runs `deploy init` and fills in the hosts.
     pub fn new() -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(1);
-        let network = format!(
-            "127.{}.{}.",
-            100 + std::process::id() % 100,
-            NEXT.fetch_add(1, Ordering::Relaxed)
-        );
-        let site = Self { folder: tempfile::tempdir().unwrap(), network };
+        let fixture = NEXT.fetch_add(1, Ordering::Relaxed);
+        let network = format!("127.{}.{fixture}.", 100 + std::process::id() % 100);
+        let (_venue, port) = closed_port();
+        let site = Self { folder: tempfile::tempdir().unwrap(), network, _venue };
         site.run_ok("deploy init");
         for host in 1..=3 {
-            site.edit(
-                "deploy.yaml",
-                &format!("host{host}.example.com"),
-                &format!("{}{host}", site.network),
-            );
+            let address = format!("{}{host}", site.network);
+            site.edit("deploy.yaml", &format!("host{host}.example.com"), &address);
         }
         // `doctor` must never reach a real venue.
-        let venue = "{ ws: 'ws://127.0.0.1:9/v2', rest: 'http://127.0.0.1:9' }";
+        let venue = format!("{{ ws: 'ws://127.0.0.1:{port}/v2', rest: 'http://127.0.0.1:{port}' }}");
         site.append("deploy.yaml", &format!("worker: {{ venues: {{ kraken: {venue} }} }}\n"));
         site
     }

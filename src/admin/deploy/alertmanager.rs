@@ -1,5 +1,6 @@
 //! The `alertmanager` key of `deploy.yaml`: where Prometheus sends its alerts.
 
+use super::file::{InvalidAddress, host_name};
 use serde_json::{Value, json};
 
 const DEFAULT_PORT: u16 = 9093;
@@ -14,23 +15,23 @@ pub struct Alertmanager {
 
 impl Alertmanager {
     /// Reads a host name, `host:port` or a URL.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, InvalidAddress> {
         let (scheme, rest) = text.trim().split_once("://").unwrap_or(("", text.trim()));
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let (scheme, default_port) = match scheme.to_ascii_lowercase().as_str() {
             "" => ("http", DEFAULT_PORT),
             "http" => ("http", 80),
             "https" => ("https", 443),
-            _ => return Err("must start with http:// or https://".to_owned()),
+            _ => return Err(InvalidAddress("must start with http:// or https://")),
         };
         let (name, port) = match host.rsplit_once(':').filter(|_| !host.ends_with(']')) {
             Some((name, port)) => (name, port.parse().ok()),
             None => (host, Some(default_port)),
         };
         let is_name =
-            super::file::host_name(name).is_ok() && (!name.contains(':') || name.starts_with('['));
+            host_name(name).is_ok() && (!name.contains(':') || name.starts_with('['));
         let port = port.filter(|_| is_name && !path.contains(['?', '#', ' ']));
-        let port: u16 = port.ok_or("must be a host name, `host:port`, or a URL without a login")?;
+        let port: u16 = port.ok_or(InvalidAddress("must be a host name, `host:port`, or a URL without a login"))?;
         let path_prefix = path.trim_end_matches('/').trim_end_matches("/api/v2/alerts").to_owned();
         Ok(Self { scheme: scheme.to_owned(), target: format!("{name}:{port}"), path_prefix })
     }
@@ -51,10 +52,6 @@ mod tests {
 
     #[test]
     fn addresses_are_read_as_users_type_them() {
-        let read = |text| {
-            Alertmanager::parse(text)
-                .map(|it| format!("{} {}{}", it.scheme, it.target, it.path_prefix))
-        };
         for (typed, meant) in [
             ("alerts.internal", "http alerts.internal:9093"),
             ("10.0.0.9:9094", "http 10.0.0.9:9094"),
@@ -62,10 +59,11 @@ mod tests {
             ("HTTPS://alerts.internal/am/", "https alerts.internal:443/am"),
             ("http://alerts.internal:9093/api/v2/alerts", "http alerts.internal:9093"),
         ] {
-            assert_eq!(read(typed).as_deref(), Ok(meant));
+            let Alertmanager { scheme, target, path_prefix } = Alertmanager::parse(typed).unwrap();
+            assert_eq!(format!("{scheme} {target}{path_prefix}"), meant);
         }
         for wrong in ["", "ftp://a", "a:port", "https://me:secret@a", "fd00::9"] {
-            assert!(read(wrong).is_err(), "{wrong}");
+            assert!(Alertmanager::parse(wrong).is_err(), "{wrong}");
         }
     }
 }

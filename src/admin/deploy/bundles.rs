@@ -47,6 +47,13 @@ pub struct Identity {
     pub folder: PathBuf,
 }
 
+impl Identity {
+    /// Returns the identity of a user or service, whose bundle is a single folder.
+    fn of_client(id: SpiffeId, folder: PathBuf) -> Self {
+        Self { id, hosts: Vec::new(), bundle: folder.clone(), folder }
+    }
+}
+
 impl<'a> Bundles<'a> {
     pub fn new(
         deployment: &'a Deployment,
@@ -56,14 +63,8 @@ impl<'a> Bundles<'a> {
         let mut bundles =
             Self { deployment, out, identities: Vec::new(), changed: BTreeSet::new() };
         let id = |class, region: &str, name: &str| {
-            SpiffeId::new(
-                &deployment.certificates.trust_domain,
-                &deployment.cluster,
-                class,
-                region,
-                name,
-            )
-            .map_err(PkiError::from)
+            let domain = &deployment.certificates.trust_domain;
+            SpiffeId::new(domain, &deployment.cluster, class, region, name).map_err(PkiError::from)
         };
         for host in &deployment.hosts {
             let (region, bundle) = (&host.region, bundles.host_folder(&host.region));
@@ -72,38 +73,20 @@ impl<'a> Bundles<'a> {
                 (Class::Worker, format!("w-{region}")),
             ] {
                 let (hosts, folder) = (vec![host.address.clone()], bundle.join(class.as_str()));
-                bundles.identities.push(Identity {
-                    id: id(class, region, &name)?,
-                    hosts,
-                    bundle: bundle.clone(),
-                    folder,
-                });
+                let id = id(class, region, &name)?;
+                bundles.identities.push(Identity { id, hosts, bundle: bundle.clone(), folder });
             }
         }
         for User { name, region, .. } in &deployment.users {
             let (class, short) = name
                 .strip_prefix("service:")
                 .map_or((Class::Person, name.as_str()), |it| (Class::Service, it));
-            let (id, folder) = (
-                id(class, region.as_deref().unwrap_or(NO_REGION), short)?,
-                bundles.user_folder(name),
-            );
-            bundles.identities.push(Identity {
-                id,
-                hosts: Vec::new(),
-                bundle: folder.clone(),
-                folder,
-            });
+            let id = id(class, region.as_deref().unwrap_or(NO_REGION), short)?;
+            bundles.identities.push(Identity::of_client(id, bundles.user_folder(name)));
         }
         for (service, region) in deployment.candidates() {
-            let (id, folder) =
-                (id(Class::Service, region, &service)?, bundles.candidate_folder(&service, region));
-            bundles.identities.push(Identity {
-                id,
-                hosts: Vec::new(),
-                bundle: folder.clone(),
-                folder,
-            });
+            let folder = bundles.candidate_folder(&service, region);
+            bundles.identities.push(Identity::of_client(id(Class::Service, region, &service)?, folder));
         }
         Ok(bundles)
     }
@@ -129,6 +112,11 @@ impl<'a> Bundles<'a> {
         all.map(|entry| entry.path()).filter(is_obsolete).collect()
     }
 
+    /// Writes a file that every user may read, unless it already has this content.
+    pub fn write_public(&mut self, path: PathBuf, text: &str) -> Result<(), DeployError> {
+        self.write_if_changed(path, text, 0o644)
+    }
+
     pub fn write_if_changed(
         &mut self,
         path: PathBuf,
@@ -148,11 +136,9 @@ impl<'a> Bundles<'a> {
     /// Writes all bundle files except the certificates.
     pub fn write(&mut self, rendered: &RenderedSettings) -> Result<(), DeployError> {
         let deployment = self.deployment;
-        self.write_if_changed(
+        self.write_public(
             self.out.join(".gitignore"),
-            "# This folder holds private keys.\n*\n",
-            0o644,
-        )?;
+            "# This folder holds private keys.\n*\n")?;
         self.write_if_changed(self.out.join("cluster.yaml"), &rendered.cluster, 0o600)?;
         self.copy_data_sources(self.out)?;
         for (host, processes) in deployment.hosts.iter().zip(&rendered.hosts) {
@@ -162,7 +148,7 @@ impl<'a> Bundles<'a> {
             for (ProcessSettings { role, to_yaml, data }, unit) in
                 processes.iter().zip(SYSTEMD_UNITS)
             {
-                self.write_if_changed(folder.join(format!("{role}.yaml")), to_yaml, 0o644)?;
+                self.write_public(folder.join(format!("{role}.yaml")), to_yaml)?;
                 let unit = match data == &Path::new(DATA_FOLDER).join(role) {
                     true => unit.to_owned(),
                     false => {
@@ -172,29 +158,21 @@ impl<'a> Bundles<'a> {
                         unit.replace("\n[Service]", &mounted)
                     }
                 };
-                self.write_if_changed(
+                self.write_public(
                     folder.join(format!("cryptorun-{role}.service")),
-                    &unit,
-                    0o644,
-                )?;
+                    &unit)?;
             }
         }
         for user in deployment.users.iter().filter(|user| user.name != PROMETHEUS) {
             self.write_context(&self.user_folder(&user.name), &user.name.replace(':', "-"), None)?;
         }
         for (service, region) in deployment.candidates() {
-            self.write_context(
-                &self.candidate_folder(&service, region),
-                &format!("service-{service}"),
-                Some(region),
-            )?;
+            let folder = self.candidate_folder(&service, region);
+            self.write_context(&folder, &format!("service-{service}"), Some(region))?;
         }
-        self.write_if_changed(self.user_folder(PROMETHEUS).join("alerts.yaml"), ALERTS, 0o644)?;
-        self.write_if_changed(
-            self.user_folder(PROMETHEUS).join("prometheus.yaml"),
-            &prometheus_config(deployment),
-            0o644,
-        )
+        let folder = self.user_folder(PROMETHEUS);
+        self.write_public(folder.join("alerts.yaml"), ALERTS)?;
+        self.write_public(folder.join("prometheus.yaml"), &prometheus_config(deployment))
     }
 
     /// Lists the changed bundles, each with the next step.
@@ -202,10 +180,8 @@ impl<'a> Bundles<'a> {
         let has_changed = |path: &Path| self.changed.iter().any(|file| file.starts_with(path));
         let mut steps: Vec<(PathBuf, String)> = Vec::new();
         for host in &self.deployment.hosts {
-            steps.push((
-                self.host_folder(&host.region),
-                format!("copy to {} and run its `install` as root", host.address),
-            ));
+            let step = format!("copy to {} and run its `install` as root", host.address);
+            steps.push((self.host_folder(&host.region), step));
         }
         for User { name, .. } in &self.deployment.users {
             let step = match name.as_str() {
@@ -231,10 +207,7 @@ impl<'a> Bundles<'a> {
         steps.retain(|(path, _)| has_changed(path));
         let width = steps.iter().map(|(path, _)| path.as_os_str().len()).max();
         let Some(width) = width else { return format!("{} is up to date\n", self.out.display()) };
-        steps
-            .iter()
-            .map(|(path, step)| format!("{:width$}  {step}\n", path.display().to_string()))
-            .collect()
+        steps.iter().map(|(path, step)| format!("{:width$}  {step}\n", path.to_string_lossy())).collect()
     }
 
     /// Writes a client's context, with the node of `region` as its first endpoint.
@@ -256,7 +229,7 @@ impl<'a> Bundles<'a> {
             ("cert", json!("cert.pem")),
             ("key", json!("key.pem")),
         ]);
-        self.write_if_changed(folder.join(BUNDLE_FILE), &settings::to_yaml(&context), 0o644)
+        self.write_public(folder.join(BUNDLE_FILE), &settings::to_yaml(&context))
     }
 
     fn candidate_folder(&self, service: &str, region: &str) -> PathBuf {

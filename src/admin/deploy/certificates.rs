@@ -7,6 +7,7 @@ use super::bundles::{Bundles, Identity};
 use super::file::CertificateSettings;
 use super::{DeployError, file_error};
 use crate::pki::wall_time;
+use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::pki::{self, Authority, IssuedCertificate, PkiError, Validity};
 use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
@@ -94,9 +95,9 @@ impl Signer {
         let (revoked, validity, mut unsigned) =
             (self.revoked_serials()?, Validity::from_now(settings.lifetime), Vec::new());
         for identity in bundles.identities.clone() {
-            bundles.write_if_changed(identity.bundle.join("ca.pem"), &ca, 0o644)?;
+            bundles.write_public(identity.bundle.join("ca.pem"), &ca)?;
             if let Some(crl) = &crl {
-                bundles.write_if_changed(identity.bundle.join("crl.pem"), crl, 0o644)?;
+                bundles.write_public(identity.bundle.join("crl.pem"), crl)?;
             }
             let path = identity.folder.join("cert.pem");
             let current = path.exists().then(|| IssuedCertificate::read(&path)).transpose()?;
@@ -115,11 +116,8 @@ impl Signer {
             }
         }
         if self.issuance.renew && self.authority.is_some() {
-            say!(
-                "renewed {} certificates until {}",
-                bundles.identities.len(),
-                wall_time(validity.to_unix_s)
-            );
+            let (count, until) = (bundles.identities.len(), wall_time(validity.to_unix_s));
+            say!("renewed {count} certificates until {until}");
         }
         Ok(unsigned)
     }
@@ -132,11 +130,8 @@ impl Signer {
             self.issued.iter().any(|it| it.public_key == key && revoked.contains(&it.serial))
         };
         // A renewal reuses the key, so revoking one certificate must revoke every certificate for that key.
-        let due = self
-            .issued
-            .iter()
-            .filter(|it| is_revoked(&it.public_key))
-            .chain(self.obsolete_certificates(bundles));
+        let due = self.issued.iter().filter(|it| is_revoked(&it.public_key));
+        let due = due.chain(self.obsolete_certificates(bundles));
         let due: Vec<Vec<u8>> =
             due.map(|it| it.serial.clone()).filter(|it| !revoked.contains(it)).collect();
         let Some(authority) = &mut self.authority else { return Ok(()) };
@@ -172,16 +167,12 @@ impl Signer {
                 .map(|it| (it.cert_pem, Some(it.key_pem)))?,
         };
         // Record the certificate before handing it out, so that a later run can always revoke it.
-        let name = cryptorun_core::types::position::Hash::of(cert.as_bytes()).to_string();
-        bundles.write_if_changed(
-            self.folder.join("issued").join(format!("{}-{}.pem", identity.id.id, &name[..16])),
-            &cert,
-            0o644,
-        )?;
+        let name = format!("{}-{}.pem", identity.id.id, &Hash::of(cert.as_bytes()).to_string()[..16]);
+        bundles.write_public(self.folder.join("issued").join(name), &cert)?;
         if let Some(key) = key {
             bundles.write_if_changed(identity.folder.join("key.pem"), &key, 0o600)?;
         }
-        bundles.write_if_changed(identity.folder.join("cert.pem"), &cert, 0o644)
+        bundles.write_public(identity.folder.join("cert.pem"), &cert)
     }
 
     fn obsolete_certificates<'a>(
@@ -210,11 +201,8 @@ fn open_ca(
         private::create_folder(folder).map_err(file_error(folder))?;
         authority.write(folder)?;
         authority.update_crl(folder, &[], settings.lifetime)?;
-        say!(
-            "created the CA in {}; back up {} and keep it secret",
-            folder.display(),
-            bundles.out.display()
-        );
+        let (folder, out) = (folder.display(), bundles.out.display());
+        say!("created the CA in {folder}; back up {out} and keep it secret");
         return Ok(authority);
     }
     if let Some(missing) =
@@ -245,17 +233,12 @@ fn write_signing_request(
     let hosts: Vec<&str> = identity.hosts.iter().map(String::as_str).collect();
     let (key, request) = (identity.folder.join("key.pem"), identity.folder.join("request.pem"));
     if !key.exists() {
-        bundles.write_if_changed(
-            key.clone(),
-            &pki::request(&identity.id, &hosts)?.key_pem,
-            0o600,
-        )?;
+        let pem = pki::request(&identity.id, &hosts)?.key_pem;
+        bundles.write_if_changed(key.clone(), &pem, 0o600)?;
     }
-    bundles.write_if_changed(
+    bundles.write_public(
         request.clone(),
-        &pki::request_with_key(&key, &identity.id, &hosts)?,
-        0o644,
-    )?;
+        &pki::request_with_key(&key, &identity.id, &hosts)?)?;
     Ok(request)
 }
 
@@ -268,16 +251,12 @@ fn check_existing_certificate(identity: &Identity, has_crl: bool) -> Result<(), 
         return Ok(());
     }
     let refused = |error| {
-        DeployError::Refused(format!(
-            "{}; replace it, or run: cryptorun pki renew",
-            error_chain(&error)
-        ))
+        let cause = error_chain(&error);
+        DeployError::Refused(format!("{cause}; replace it, or run: cryptorun pki renew"))
     };
     for warning in TlsStore::load(files).map_err(refused)?.expiry_warnings() {
-        eprintln!(
-            "warning: {}: the {warning}; run: cryptorun pki renew",
-            identity.folder.display()
-        );
+        let folder = identity.folder.display();
+        eprintln!("warning: {folder}: the {warning}; run: cryptorun pki renew");
     }
     Ok(())
 }

@@ -76,6 +76,11 @@ pub struct CertificateSettings {
     pub own_crl: Option<PathBuf>,
 }
 
+/// The reason why a host name or URL is rejected.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidAddress(pub &'static str);
+
 impl Deployment {
     pub fn read(file: Reader, path: &Path) -> Result<Self, SettingsProblems> {
         file.build(|r| {
@@ -87,7 +92,7 @@ impl Deployment {
             let defaults = [("mode", raw_value(r, "mode")), ("people", raw_value(r, "approvals"))];
             let cluster_keys = CLUSTER_KEYS.map(|key| (key, raw_value(r, key)));
             let parse = |text: &String| {
-                let refuse = |why| r.problem("alertmanager", why, "alerts.internal:9093");
+                let refuse = |error: InvalidAddress| r.problem("alertmanager", error.0, "alerts.internal:9093");
                 Alertmanager::parse(text).map_err(refuse).ok()
             };
             let alertmanagers = r.strings("alertmanager").iter().filter_map(parse).collect();
@@ -167,12 +172,8 @@ fn hosts(r: &Reader) -> Vec<HostEntry> {
                 "",
             );
         }
-        hosts.extend(address.map(|address| HostEntry {
-            region: region.to_owned(),
-            address,
-            node_id,
-            overrides,
-        }));
+        let region = region.to_owned();
+        hosts.extend(address.map(|address| HostEntry { region, address, node_id, overrides }));
     }
     if all.keys().is_empty() {
         r.problem("hosts", "names no host", "us-east-1: 10.0.1.5");
@@ -180,7 +181,7 @@ fn hosts(r: &Reader) -> Vec<HostEntry> {
     hosts
 }
 
-pub fn host_name(text: &str) -> Result<String, String> {
+pub fn host_name(text: &str) -> Result<String, InvalidAddress> {
     let name = text.trim_end_matches('.').to_lowercase();
     let is_label = |label: &str| {
         !label.is_empty()
@@ -204,7 +205,7 @@ pub fn host_name(text: &str) -> Result<String, String> {
         Err(_) if name.split('.').all(is_label) => return Ok(name),
         Err(_) => "is not a valid host name",
     };
-    Err(reason.to_owned())
+    Err(InvalidAddress(reason))
 }
 
 fn users(r: &Reader, hosts: &[HostEntry]) -> Vec<User> {
@@ -235,12 +236,8 @@ fn users(r: &Reader, hosts: &[HostEntry]) -> Vec<User> {
         r.problem("users", "names no user", "ana: admin");
     }
     if users.iter().all(|user| user.name != PROMETHEUS) {
-        users.push(User {
-            name: PROMETHEUS.to_owned(),
-            role: ROLES[0].to_owned(),
-            region: None,
-            grants: None,
-        });
+        let (name, role) = (PROMETHEUS.to_owned(), ROLES[0].to_owned());
+        users.push(User { name, role, region: None, grants: None });
     }
     users
 }
@@ -269,11 +266,9 @@ fn certificates(r: &Reader, file: &Path) -> CertificateSettings {
     };
     let path = |key: &str| r.path(key).optional().map(|path| file.with_file_name(path));
     r.reject_empty("ca", "a new CA would be created");
+    let trust_domain = r.string("trust_domain").example("trading.example");
     let settings = CertificateSettings {
-        trust_domain: r
-            .string("trust_domain")
-            .example("trading.example")
-            .default("cryptorun".to_owned()),
+        trust_domain: trust_domain.default("cryptorun".to_owned()),
         lifetime: lifetime("lifetime", CERTIFICATE_LIFETIME),
         ca_lifetime: lifetime("ca_lifetime", CA_LIFETIME),
         own_ca: path("ca"),

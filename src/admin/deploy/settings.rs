@@ -48,19 +48,12 @@ pub fn render(
         return Err(SettingsProblems::whole_file(&path.display().to_string(), reason).into());
     }
     let of_host = |host: &HostEntry| {
-        let node = merged(
-            node(deployment, state, host),
-            [&deployment.overrides.node, &host.overrides.node],
-        );
-        let worker = merged(
-            worker(deployment, host),
-            [&deployment.overrides.worker, &host.overrides.worker],
-        );
-        let node_data =
-            node_of(reader(path, &node), path).map_err(|it| prefix_problem_keys("node", it))?.data;
-        let worker_data = read_worker_from(reader(path, &worker), path)
-            .map_err(|it| prefix_problem_keys("worker", it))?
-            .data;
+        let (common, own) = (&deployment.overrides, &host.overrides);
+        let node = merged(node(deployment, state, host), [&common.node, &own.node]);
+        let worker = merged(worker(deployment, host), [&common.worker, &own.worker]);
+        let node_data = node_of(reader(path, &node), path).map_err(|it| prefix_problem_keys("node", it))?.data;
+        let parsed = read_worker_from(reader(path, &worker), path);
+        let worker_data = parsed.map_err(|it| prefix_problem_keys("worker", it))?.data;
         Ok([
             process_settings("node", &node, node_data, path)?,
             process_settings("worker", &worker, worker_data, path)?,
@@ -93,32 +86,20 @@ fn cluster(deployment: &Deployment, state: &RenderState) -> Mapping {
     let region = |host: &HostEntry| {
         let (node, raft, api) =
             (state.node(&host.region), host.endpoint(NODE_PORT + 1), host.endpoint(NODE_PORT));
-        (
-            host.region.clone().into(),
-            ordered_mapping([("node", json!(node)), ("raft", json!(raft)), ("api", json!(api))])
-                .into(),
-        )
+        let keys = [("node", json!(node)), ("raft", json!(raft)), ("api", json!(api))];
+        (host.region.clone().into(), ordered_mapping(keys).into())
     };
     let users = deployment.users.iter().map(|user| {
         let mut keys = ordered_mapping([("roles", json!([user.role]))]);
         keys.extend(user.grants.clone().map(|grants| ("grants".into(), grants)));
         (user.name.clone().into(), keys.into())
     });
-    let hot = deployment
-        .hosts
-        .iter()
-        .map(|host| (format!("hot/{}", host.region).into(), Mapping::new().into()));
-    let scopes = deployment
-        .scopes
-        .iter()
-        .map(|(name, own)| (name.clone().into(), scope(deployment, state, name, own).into()));
-    let maps = deployment.symbol_maps.iter();
-    let maps: Mapping = maps
-        .map(|(venue, map)| {
-            (venue.clone(), Mapping::from_iter([("map".into(), map.clone())]).into())
-        })
-        .collect();
-
+    let hosts = deployment.hosts.iter();
+    let hot = hosts.map(|host| (format!("hot/{}", host.region).into(), Mapping::new().into()));
+    let scopes = deployment.scopes.iter();
+    let scopes = scopes.map(|(name, own)| (name.clone().into(), scope(deployment, state, name, own).into()));
+    let venue = |map: &Value| Mapping::from_iter([("map".into(), map.clone())]).into();
+    let maps: Mapping = deployment.symbol_maps.iter().map(|(name, map)| (name.clone(), venue(map))).collect();
     let mut keys = ordered_mapping([
         ("cluster", json!(deployment.cluster)),
         ("profile", json!(deployment.profile)),
@@ -135,10 +116,9 @@ fn scope(deployment: &Deployment, state: &RenderState, name: &str, own: &Mapping
     if name.starts_with("hot/") {
         return own.clone();
     }
-    let (listing, home) = (
-        deployment.listing.as_ref().filter(|_| !name.starts_with(APP_SCOPE_PREFIX)),
-        own.get("residency").and_then(Value::as_str),
-    );
+    let listing = deployment.listing.as_ref().filter(|_| !name.starts_with(APP_SCOPE_PREFIX));
+    let home = own.get("residency").and_then(Value::as_str);
+    let has_quotes = listing.is_some_and(|it| it.quotes && name.starts_with("cold/"));
     let members = own.get("members").and_then(Value::as_sequence);
     let members: Vec<&str> = members.into_iter().flatten().filter_map(Value::as_str).collect();
     let first_member =
@@ -148,10 +128,7 @@ fn scope(deployment: &Deployment, state: &RenderState, name: &str, own: &Mapping
         ("members", json!(home.map(|home| [home]))),
         ("symbols", json!(listing.map(|it| &it.symbols))),
         ("venues", json!(listing.map(|it| &it.venues))),
-        (
-            "quotes",
-            json!(listing.filter(|it| it.quotes && name.starts_with("cold/")).map(|_| true)),
-        ),
+        ("quotes", json!(has_quotes.then_some(true))),
     ]);
     merged(defaults, [&deployment.scope_defaults, own])
 }

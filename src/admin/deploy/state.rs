@@ -30,19 +30,16 @@ impl RenderState {
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(&path)(error)),
             // The folder may already contain a CA from `pki init`.
-            Err(_) => match out
-                .read_dir()
-                .into_iter()
-                .flatten()
-                .flatten()
-                .find(|it| it.file_name() != "ca")
-            {
-                None => Ok(None),
-                Some(_) => Err(DeployError::Refused(format!(
+            Err(_) => {
+                let mut entries = out.read_dir().into_iter().flatten().flatten();
+                if entries.all(|it| it.file_name() == "ca") {
+                    return Ok(None);
+                }
+                Err(DeployError::Refused(format!(
                     "{} is not empty and has no {FILE}; restore that file, or choose another folder with --out",
                     out.display()
-                ))),
-            },
+                )))
+            }
         }
     }
 

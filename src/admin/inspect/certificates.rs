@@ -20,10 +20,8 @@ pub(super) fn find_unreadable_file(process: &Process<'_>) -> Option<Finding> {
         ErrorKind::PermissionDenied => "run this as root or as the service's user",
         _ => "put the file there, or correct the path",
     };
-    Some(
-        FindingBuilder::new("certificate", process.file.display())
-            .fail(format!("tls.{name}: cannot read {}: {error}", path.display()), fix),
-    )
+    let probe = FindingBuilder::new("certificate", process.file.display());
+    Some(probe.fail(format!("tls.{name}: cannot read {}: {error}", path.display()), fix))
 }
 
 /// Returns the findings, and the credentials if the process could start with them.
@@ -32,43 +30,27 @@ pub(super) fn check(
     settings: &Settings,
 ) -> (Vec<Finding>, Option<Arc<TlsStore>>) {
     let probe = FindingBuilder::new("certificate", process.file.display());
-    let tls =
-        match TlsStore::load(process.tls.clone()) {
-            Ok(tls) => tls,
-            Err(error) => {
-                return (
-                    vec![probe.fail(
-                        error_chain(&error),
-                        "correct the files, or install a renewed bundle",
-                    )],
-                    None,
-                );
-            }
-        };
+    let unusable = |message: String, fix: &str| (vec![probe.fail(message, fix)], None);
+    let tls = match TlsStore::load(process.tls.clone()) {
+        Ok(tls) => tls,
+        Err(error) => {
+            return unusable(error_chain(&error), "correct the files, or install a renewed bundle");
+        }
+    };
     let id = tls.id();
     let is_own_number = process.node.is_none_or(|node| node_number(&id.id) == Some(node));
     if id.class != process.class || id.region != process.region.as_str() || !is_own_number {
         let number = process.node.map(|node| format!(" {node}")).unwrap_or_default();
-        let message = format!(
-            "the certificate is for {id}, not for {}{number} in {}",
-            process.class, process.region
-        );
-        return (
-            vec![
-                probe.fail(message, "use this process's own certificate, or correct the settings"),
-            ],
-            None,
-        );
+        let Process { class, region, .. } = process;
+        let message = format!("the certificate is for {id}, not for {class}{number} in {region}");
+        return unusable(message, "use this process's own certificate, or correct the settings");
     }
     if let Some((_, cluster)) =
         settings.cluster.as_ref().filter(|(_, cluster)| cluster.name != id.cluster)
     {
         let message =
             format!("the certificate is for cluster {}, not for {}", id.cluster, cluster.name);
-        return (
-            vec![probe.fail(message, "use this cluster's certificate, or correct `cluster`")],
-            None,
-        );
+        return unusable(message, "use this cluster's certificate, or correct `cluster`");
     }
     let mut findings = vec![probe.ok(format!("{id}, valid until {}", wall_time(tls.not_after())))];
     let due = tls.expiry_warnings().into_iter();

@@ -5,41 +5,28 @@ use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_control::settings::NodeSettings;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_worker::app::settings::WorkerSettings;
+use cryptorun_worker::app::settings::{DeclaredScope, WorkerSettings};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 pub(super) fn check(settings: &Settings) -> Vec<Finding> {
-    let processes = settings.processes();
+    let (processes, cluster) = (settings.processes(), settings.cluster.as_ref().map(|it| &it.1));
     let mut findings: Vec<Finding> =
         pairs(&processes).flat_map(|(a, b)| check_host_conflicts(a, b)).collect();
     findings
         .extend(pairs(&settings.workers).flat_map(|(a, b)| compare_symbol_lists(a, b, settings)));
     for (file, node) in &settings.nodes {
-        findings.extend(
-            settings
-                .cluster
-                .iter()
-                .flat_map(|(_, cluster)| check_node_against_cluster(cluster, file, node)),
-        );
+        findings.extend(cluster.into_iter().flat_map(|it| check_node(it, file, node)));
         let is_remote = node.peers.iter().any(|peer| !is_loopback(&peer.raft) && !peer.relay);
-        findings.extend(check_loopback_listeners(
-            file,
-            [("api", node.listen.api), ("raft", node.listen.raft)],
-            is_remote,
-        ));
+        let listeners = [("api", node.listen.api), ("raft", node.listen.raft)];
+        findings.extend(check_loopback_listeners(file, listeners, is_remote));
     }
     for (file, worker) in &settings.workers {
-        findings.extend(settings.cluster.iter().flat_map(|(_, cluster)| {
-            check_worker_against_cluster(cluster, file, worker, settings)
-        }));
+        findings.extend(cluster.into_iter().flat_map(|it| check_worker(it, file, worker, settings)));
         let is_remote =
             worker.peers.is_empty() && worker.control.iter().any(|node| !is_loopback(node));
-        findings.extend(check_loopback_listeners(
-            file,
-            [("api", worker.listen.api), ("data", worker.listen.data)],
-            is_remote,
-        ));
+        let listeners = [("api", worker.listen.api), ("data", worker.listen.data)];
+        findings.extend(check_loopback_listeners(file, listeners, is_remote));
     }
     findings
 }
@@ -59,7 +46,7 @@ pub(super) fn unknown_scopes(
         .collect()
 }
 
-fn check_node_against_cluster(
+fn check_node(
     cluster: &ClusterConfig,
     file: &Path,
     node: &NodeSettings,
@@ -76,26 +63,21 @@ fn check_node_against_cluster(
         };
         findings.push(probe.fail(message, "make both files agree"));
     }
-    for region in cluster
-        .regions
-        .keys()
-        .filter(|it| **it != node.region && node.peers.iter().all(|peer| peer.region != **it))
-    {
-        findings.push(
-            probe.fail(format!("peers: {region} is missing"), "add its node, as in cluster.yaml"),
-        );
+    for region in cluster.regions.keys().filter(|it| **it != node.region) {
+        if node.peers.iter().all(|peer| peer.region != *region) {
+            let message = format!("peers: {region} is missing");
+            findings.push(probe.fail(message, "add its node, as in cluster.yaml"));
+        }
     }
-    if node.profile != cluster.timing.profile {
-        let message = format!(
-            "profile is {} here and {} in cluster.yaml",
-            node.profile, cluster.timing.profile
-        );
+    let (own, agreed) = (node.profile, cluster.timing.profile);
+    if own != agreed {
+        let message = format!("profile is {own} here and {agreed} in cluster.yaml");
         findings.push(probe.fail(message, "use the cluster's profile"));
     }
     findings
 }
 
-fn check_worker_against_cluster(
+fn check_worker(
     cluster: &ClusterConfig,
     file: &Path,
     worker: &WorkerSettings,
@@ -145,17 +127,14 @@ fn compare_symbol_lists<P: AsRef<Path>>(
     let is_replicated = |id| {
         all.cluster.as_ref().is_some_and(|(_, cluster)| cluster.market.scopes.contains_key(id))
     };
-    let differs = |(id, own): (_, &cryptorun_worker::app::settings::DeclaredScope)| {
+    let differs = |(id, own): (_, &DeclaredScope)| {
         let (own, theirs) =
             (own.listing.as_ref()?, b.declared.as_ref()?.get(id)?.listing.as_ref()?);
         let symbols = own.symbols.symmetric_difference(&theirs.symbols).map(ToString::to_string);
         let names: Vec<String> =
             symbols.chain(own.venues.symmetric_difference(&theirs.venues).cloned()).collect();
-        let message = format!(
-            "scopes.{id} differs from {} in {}",
-            other.as_ref().display(),
-            names.join(", ")
-        );
+        let (other, list) = (other.as_ref().display(), names.join(", "));
+        let message = format!("scopes.{id} differs from {other} in {list}");
         let fix = "list the symbols once, in cluster.yaml";
         (!names.is_empty() && !is_replicated(id)).then(|| probe(file.as_ref()).fail(message, fix))
     };
@@ -180,10 +159,8 @@ fn check_host_conflicts(a: &Process<'_>, b: &Process<'_>) -> Vec<Finding> {
         .iter()
         .filter(|(_, own)| a.listeners.iter().any(|(_, theirs)| overlaps(own, theirs)));
     let ports = shared.map(|(key, at)| {
-        probe.fail(
-            format!("listen.{key}: {other} also uses port {}", at.port()),
-            "choose another port",
-        )
+        let message = format!("listen.{key}: {other} also uses port {}", at.port());
+        probe.fail(message, "choose another port")
     });
     let folder = (a.data == b.data).then(|| {
         probe.fail(format!("data: {other} uses the same folder"), "give each process its own")
@@ -199,10 +176,8 @@ fn check_loopback_listeners(
     let hidden = listeners.into_iter().filter(|(_, at)| has_remote_peers && at.ip().is_loopback());
     let finding = |(key, at): (&str, SocketAddr)| {
         let message = format!("listen.{key} is {at}, which other hosts cannot reach");
-        probe(file).warn(
-            message,
-            format!("set it to 0.0.0.0:{}, unless a proxy forwards to it", at.port()),
-        )
+        let fix = format!("set it to 0.0.0.0:{}, unless a proxy forwards to it", at.port());
+        probe(file).warn(message, fix)
     };
     hidden.map(finding).collect()
 }

@@ -10,6 +10,7 @@ use cryptorun_platform::tls::{Expect, Protocol, TlsStore, error_chain};
 use cryptorun_worker::app::settings::WorkerSettings;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,18 +24,12 @@ pub(super) async fn check(file: &Path, settings: &Settings, tls: &Arc<TlsStore>)
     let client = HttpsClient::new(tls, Expect::nodes(&tls.id().cluster));
     for (_, node) in settings.nodes.iter().filter(|(path, _)| path == file) {
         findings.extend(join_all(node.peers.iter().map(|peer| check_raft(peer, tls))).await);
-        findings.extend(
-            join_all(node.peers.iter().map(|peer| check_api(&client, "node", &peer.api)))
-                .await
-                .concat(),
-        );
+        let checks = node.peers.iter().map(|peer| check_api(&client, "node", &peer.api));
+        findings.extend(join_all(checks).await.concat());
     }
     for (_, worker) in settings.workers.iter().filter(|(path, _)| path == file) {
-        findings.extend(
-            join_all(worker.control.iter().map(|node| check_api(&client, "worker", node)))
-                .await
-                .concat(),
-        );
+        let checks = worker.control.iter().map(|node| check_api(&client, "worker", node));
+        findings.extend(join_all(checks).await.concat());
         findings.extend(check_scopes(&client, file, worker).await);
     }
     findings
@@ -58,10 +53,8 @@ async fn check_api(client: &HttpsClient, role: &str, address: &str) -> Vec<Findi
             let clock = me.wall.map(|wall| {
                 FindingBuilder::new("clock", address).clock(wall, (sent, SystemClock.wall()))
             });
-            [probe.ok(format!("accepts the {role}'s certificate"))]
-                .into_iter()
-                .chain(clock)
-                .collect()
+            let accepted = probe.ok(format!("accepts the {role}'s certificate"));
+            [accepted].into_iter().chain(clock).collect()
         }
         Err(reason) => vec![probe.fail(reason, FIX_HINT)],
     }
@@ -75,22 +68,17 @@ async fn check_scopes(client: &HttpsClient, file: &Path, worker: &WorkerSettings
     else {
         return Vec::new();
     };
-    consistency::unknown_scopes(
-        file,
-        worker,
-        &scopes.iter().map(|it| &it.scope).collect::<Vec<_>>(),
-    )
+    let known: Vec<_> = scopes.iter().map(|it| &it.scope).collect();
+    consistency::unknown_scopes(file, worker, &known)
 }
 
 async fn get<T: DeserializeOwned>(
     client: &HttpsClient,
     address: &str,
     path: &str,
-) -> Result<T, String> {
-    let response = client
-        .send(address, Request::get(path), TIMEOUT)
-        .await
-        .map_err(|error| error_chain(&error))?;
+) -> io::Result<T> {
+    let response = client.send(address, Request::get(path), TIMEOUT).await;
+    let response = response.map_err(|error| io::Error::other(error_chain(&error)))?;
     serde_json::from_slice(&response.body)
-        .map_err(|_| format!("unexpected response: {}", response.status))
+        .map_err(|_| io::Error::other(format!("unexpected response: {}", response.status)))
 }

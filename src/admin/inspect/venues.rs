@@ -16,20 +16,17 @@ const EVENTS_MAX: usize = 1024;
 const FIX_HINT: &str = "allow outbound HTTPS or set HTTPS_PROXY; if this region must not connect, set the venue's `enabled: false`";
 
 pub(super) async fn check(worker: &WorkerSettings) -> Vec<Finding> {
-    let (platform, all) = (
-        Platform::real(worker.data.clone()),
-        FindingBuilder::new("venue", format!("worker in {}", worker.region)),
-    );
+    let platform = Platform::real(worker.data.clone());
+    let all = FindingBuilder::new("venue", format!("worker in {}", worker.region));
     let worker = worker.assigned(KnownAssignment::load(&*platform.disk).as_ref());
     if worker.venues.is_empty() {
         return vec![all.warn("has no symbols yet", "start it, and run: cryptorun cluster init")];
     }
     match NetworkVenues::new(platform) {
-        Ok(network) => join_all(
-            worker.venues.iter().filter(|it| it.connects).map(|it| check_venue(&network, it)),
-        )
-        .await
-        .concat(),
+        Ok(network) => {
+            let venues = worker.venues.iter().filter(|it| it.connects);
+            join_all(venues.map(|it| check_venue(&network, it))).await.concat()
+        }
         Err(reason) => {
             vec![all.fail(reason, "correct the proxy variables or the system's CA certificates")]
         }
@@ -44,29 +41,21 @@ async fn check_venue(network: &NetworkVenues, venue: &VenueSettings) -> Vec<Find
     let (events, mut received) = mpsc::channel(EVENTS_MAX);
     let OpenedVenue { feed, history, run } = match network.open(&one, &Default::default(), events) {
         Ok(opened) => opened,
-        Err(reason) => return vec![probe.fail(reason, "correct its `ws` and `rest` addresses")],
+        Err(error) => return vec![probe.fail(error, "correct its `ws` and `rest` addresses")],
     };
-    let listed = tokio::time::timeout(TIMEOUT, history.pairs())
-        .await
-        .unwrap_or_default()
-        .remove(&venue.venue);
-    let mut findings = vec![match listed.unwrap_or_else(|| Err("timed out".to_owned())) {
-        Err(reason) => probe.fail(format!("cannot list its pairs: {reason}"), FIX_HINT),
-        Ok(listed) => match venue
-            .symbols
-            .iter()
-            .filter(|it| !listed.contains(it))
-            .map(|it| it.as_str())
-            .collect::<Vec<_>>()
-        {
-            missing if missing.is_empty() => {
-                probe.ok(format!("lists all {} symbols", venue.symbols.len()))
+    let mut pairs = tokio::time::timeout(TIMEOUT, history.pairs()).await.unwrap_or_default();
+    let mut findings = vec![match pairs.remove(&venue.venue) {
+        None => probe.fail("cannot list its pairs: timed out", FIX_HINT),
+        Some(Err(error)) => probe.fail(format!("cannot list its pairs: {error}"), FIX_HINT),
+        Some(Ok(listed)) => {
+            let missing = venue.symbols.iter().filter(|it| !listed.contains(it));
+            let missing: Vec<_> = missing.map(|it| it.as_str()).collect();
+            let fix = "check the symbols: cryptorun hot pairs";
+            match missing.is_empty() {
+                true => probe.ok(format!("lists all {} symbols", venue.symbols.len())),
+                false => probe.warn(format!("does not list {}", missing.join(", ")), fix),
             }
-            missing => probe.warn(
-                format!("does not list {}", missing.join(", ")),
-                "check the symbols: cryptorun hot pairs",
-            ),
-        },
+        }
     }];
     let mut reports = feed.report.clone();
     let settled =

@@ -54,7 +54,7 @@ impl AuditSource {
 }
 
 async fn search(page: PageAddress, client: Client) -> Result<Results, Failure> {
-    let time = |name| page.get(name).map(past_time).transpose().map_err(Failure::usage);
+    let time = |name| page.get(name).map(past_time).transpose();
     let search = page.get("search").map(str::to_owned);
     let filter = AuditFilter { search, ..period(time("since")?, time("until")?)? };
     let AuditPage { start, end, .. } = client.get("/v1/audit?limit=1").await?;

@@ -37,12 +37,8 @@ async fn approval_and_request_are_refused_when_a_shown_fact_has_worsened() {
             let world = TestConsole::start(|_| {}).await;
             let facts = shown_facts(&world, page).await;
             world.script(change);
-            let response = world
-                .submit(
-                    page,
-                    &[("action", action), ("id", id), ("facts", &facts), ("reason", "typed")],
-                )
-                .await;
+            let fields = [("action", action), ("id", id), ("facts", &facts), ("reason", "typed")];
+            let response = world.submit(page, &fields).await;
             assert_eq!(response.status, 409);
             assert!(response.text.contains(expected), "{expected}: {}", response.text);
             assert!(response.text.contains("value=\"typed\""), "the reason is kept");
@@ -70,16 +66,13 @@ async fn request_names_the_plan_of_its_dry_run() {
     let world = TestConsole::start(|_| {}).await;
     assert!(!world.page("approvals").await.contains("value=\"request\""));
     let facts = shown_facts(&world, DRY_RUN).await;
-    assert_eq!(
-        world.submit(DRY_RUN, &[("action", "request"), ("facts", &facts)]).await.status,
-        303
-    );
+    let fields = [("action", "request"), ("facts", &facts)];
+    assert_eq!(world.submit(DRY_RUN, &fields).await.status, 303);
     let (_, body) = world.script(|it| it.changes.remove(0));
     let plan = fixtures::plan(Kind::Switchover).hash().to_string();
-    assert_eq!(
-        (&body["plan"], &body["dry_run"], &body["kind"]),
-        (&json!(plan), &json!(false), &json!("switchover"))
-    );
+    assert_eq!(body["plan"], plan);
+    assert_eq!(body["dry_run"], false);
+    assert_eq!(body["kind"], "switchover");
 }
 
 #[tokio::test(start_paused = true)]

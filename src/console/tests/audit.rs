@@ -9,14 +9,10 @@ async fn pages_list_every_match_once_newest_first() {
     let (mut found, mut next) = (Vec::new(), Some("audit?search=disk+PAUSE".to_owned()));
     while let Some(address) = next {
         let page = world.page(&address).await;
-        found.extend(
-            between(&page, "data-label=\"Entry\"><div>", "<")
-                .iter()
-                .map(|it| it.parse::<u64>().unwrap()),
-        );
-        next = between(&page, "id=\"older\" href=\"./", "\"")
-            .first()
-            .map(|it| it.replace("&amp;", "&"));
+        let numbers = between(&page, "data-label=\"Entry\"><div>", "<");
+        found.extend(numbers.iter().map(|it| it.parse::<u64>().unwrap()));
+        let links = between(&page, "id=\"older\" href=\"./", "\"");
+        next = links.first().map(|it| it.replace("&amp;", "&"));
     }
     assert_eq!(found, (1..=2_500).rev().filter(|n| n % 20 == 1).collect::<Vec<_>>());
     assert!(world.page("audit?since=yesterday").await.contains("is not a time like"));

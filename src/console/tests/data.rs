@@ -51,11 +51,8 @@ fn candle(hours: u64, complete: bool) -> Value {
 #[tokio::test(start_paused = true)]
 async fn heat_map_is_complete_only_where_candles_and_coverage_agree() {
     let missing = |hours| {
-        vec![MissingTrades {
-            ids: IdSpan { first: 1, last: 2 },
-            from: hours_ago(hours),
-            to: hours_ago(hours),
-        }]
+        let at = hours_ago(hours);
+        vec![MissingTrades { ids: IdSpan { first: 1, last: 2 }, from: at, to: at }]
     };
     let damaged = SourceCoverage {
         state: CoverageState::Repairing,
@@ -79,10 +76,7 @@ async fn heat_map_is_complete_only_where_candles_and_coverage_agree() {
     let rows = between(&page, "<tr id=\"symbol-", "</tr>");
     let last_cells =
         |row: usize, count: usize| between(rows[row], ":00: ", ",").split_off(24 - count);
-    assert!(
-        rows[0].starts_with("ZEC/USD") && rows[1].starts_with("XRP/USD"),
-        "problems come first"
-    );
+    assert!(rows[0].starts_with("ZEC/USD") && rows[1].starts_with("XRP/USD"), "problems first");
     assert_eq!(
         last_cells(0, 6),
         ["no trades stored", "lost", "repairing", "complete", "not proven complete", "still open"]

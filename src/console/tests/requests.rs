@@ -30,12 +30,8 @@ async fn only_the_token_on_loopback_from_the_same_origin_is_admitted() {
             origin.iter().fold(request, |request, origin| request.header("origin", *origin));
         let response = world.send(request, String::new()).await;
         assert_eq!(response.status, status, "{path} at {host} from {origin:?}");
-        assert!(
-            response.headers["content-security-policy"]
-                .to_str()
-                .unwrap()
-                .starts_with("default-src 'none'")
-        );
+        let policy = response.headers["content-security-policy"].to_str().unwrap();
+        assert!(policy.starts_with("default-src 'none'"));
     }
 }
 

@@ -14,7 +14,7 @@ use cryptorun_core::model::audit::{AuditEntry, AuditHead};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::{Grant, Role};
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::wire::{Consistency, PromotionStatus, Status};
+use cryptorun_core::wire::{Consistency, DryRun, PromotionStatus, Status};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_view::client::{Client, query};
 use http_body_util::BodyExt;
@@ -81,10 +81,7 @@ impl Script {
             }
             "/v1/promotions" if body["dry_run"] == true => {
                 let decision = self.promotion.decision.clone().unwrap();
-                json!(cryptorun_core::wire::DryRun {
-                    decision,
-                    ..fixtures::dry_run(Kind::Switchover)
-                })
+                json!(DryRun { decision, ..fixtures::dry_run(Kind::Switchover) })
             }
             _ if request.method == Method::Post && self.role == Role::Reader => {
                 return problem(403, "ben is not an approver");
@@ -179,10 +176,8 @@ impl TestConsole {
         let connect = move |endpoints| {
             Client::new(endpoints, transport.clone(), Arc::new(SeededRandom::new(1)))
         };
-        let console = Arc::new(Console::new(
-            Monitor::new(NODES.map(String::from).into(), connect),
-            "ben".to_owned(),
-        ));
+        let monitor = Monitor::new(NODES.map(String::from).into(), connect);
+        let console = Arc::new(Console::new(monitor, "ben".to_owned()));
         let token = AccessToken::random();
         let router = router(Arc::clone(&console), token.clone());
         tokio::spawn(async move { console.poll().await });

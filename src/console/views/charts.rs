@@ -42,10 +42,8 @@ impl TimeAxis {
     /// Returns an interval's label: the day, the time or both, as needed to distinguish the intervals.
     pub fn label(&self, index: u64) -> String {
         let at = self.start(index);
-        let (day, minute) = (
-            format_time(at).get(5..10).unwrap_or_default().to_owned(),
-            time_of_day(at).chars().take(5).collect(),
-        );
+        let day = format_time(at).get(5..10).unwrap_or_default().to_owned();
+        let minute = time_of_day(at).chars().take(5).collect();
         match self.interval.minutes() * self.count {
             _ if self.interval == Interval::Day => day,
             ..=1_440 => minute,
@@ -57,11 +55,8 @@ impl TimeAxis {
 /// Draws values by their age, with a dashed line at the target. A missing value breaks the line.
 pub fn sparkline(name: &str, points: &[(Duration, Option<u64>)], target: u64) -> Markup {
     let newest = points.last().map(|(age, _)| *age).unwrap_or_default();
-    let period = points
-        .first()
-        .map(|(age, _)| age.saturating_sub(newest))
-        .unwrap_or_default()
-        .max(SPARKLINE_PERIOD_MIN);
+    let oldest = points.first().map(|(age, _)| *age).unwrap_or_default();
+    let period = oldest.saturating_sub(newest).max(SPARKLINE_PERIOD_MIN);
     let top = points.iter().filter_map(|(_, value)| *value).fold(target.max(1), u64::max);
     let y = |value: u64| 29.0 - 26.0 * value as f64 / top as f64;
     let (mut path, mut is_broken) = (String::new(), true);

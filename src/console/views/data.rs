@@ -89,10 +89,8 @@ async fn summary(
 impl Selection<'_> {
     async fn panels(&self, scopes: &[&ScopeId]) -> Markup {
         let coverage = self.source.coverage(self.snapshot, &self.copy.region).await;
-        let mut symbols = heat_map::symbols(
-            coverage.value.as_deref().map_or(&[], Vec::as_slice),
-            &self.copy.scope.group,
-        );
+        let sources = coverage.value.as_deref().map_or(&[][..], Vec::as_slice);
+        let mut symbols = heat_map::symbols(sources, &self.copy.scope.group);
         let filter = self.page.get("filter").unwrap_or_default().to_uppercase().replace('-', "/");
         symbols.retain(|it| it.name.contains(&filter));
         let charted = self.page.get("symbol").or(symbols.iter().map(|it| it.name).min());
@@ -158,12 +156,8 @@ impl Selection<'_> {
         let candles = self.source.candles(&self.copy, &[symbol], self.interval, axis.count).await;
         let body = render_reading("chart-candles", &candles, |candles| {
             let rows = candles.rows.iter().filter(|it| axis.index_of(it.time).is_some());
-            let venues: Vec<&str> = rows
-                .clone()
-                .map(|it| it.venue.as_str())
-                .collect::<BTreeSet<_>>()
-                .into_iter()
-                .collect();
+            let venues: BTreeSet<&str> = rows.clone().map(|it| it.venue.as_str()).collect();
+            let venues = Vec::from_iter(venues);
             let Some(venue) =
                 self.page.get("venue").filter(|it| venues.contains(it)).or(venues.first().copied())
             else {

@@ -1,5 +1,6 @@
 //! The overview page: items that need attention, regions, service levels and scope holders.
 
+use super::widgets::DisplaySeverity::{Busy, Good, Neutral, Warn};
 use super::widgets::{
     DisplaySeverity, badge, cell, command, describe_promotion, panel, promotion_link,
     render_reading, seconds, table,
@@ -41,23 +42,23 @@ fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
     let worst = worst
         .chain(open.iter().map(incidents::incident_severity))
         .max()
-        .unwrap_or(DisplaySeverity::Good);
+        .unwrap_or(Good);
     let (mood, title) = match mine.len() + snapshot.rules.len() {
-        0 if worst >= DisplaySeverity::Warn => (worst, "Needs attention".to_owned()),
+        0 if worst >= Warn => (worst, "Needs attention".to_owned()),
         0 if !steps.is_empty() || !others.is_empty() => {
-            (DisplaySeverity::Busy, "No approval is pending for you".to_owned())
+            (Busy, "No approval is pending for you".to_owned())
         }
-        0 => (DisplaySeverity::Good, "Nothing to do".to_owned()),
-        1 => (worst.max(DisplaySeverity::Warn), "1 request needs your approval".to_owned()),
-        count => (worst.max(DisplaySeverity::Warn), format!("{count} requests need your approval")),
+        0 => (Good, "Nothing to do".to_owned()),
+        1 => (worst.max(Warn), "1 request needs your approval".to_owned()),
+        count => (worst.max(Warn), format!("{count} requests need your approval")),
     };
     let findings = html! {
         ul.findings #findings {
             @for (_, problem) in &problems { li { (problem) } }
             @for PromotionStatus { promotion: it, .. } in &others {
-                li { (badge(DisplaySeverity::Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (describe_promotion(it)) } }
+                li { (badge(Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (describe_promotion(it)) } }
             }
-            @if problems.is_empty() { li { (badge(DisplaySeverity::Good, "ok")) span { "Every scope has a holder, and all copies are within target." } } }
+            @if problems.is_empty() { li { (badge(Good, "ok")) span { "Every scope has a holder, and all copies are within target." } } }
         }
     };
     let review = |id: String| html! { a.button.primary[open.is_empty()] href={ "./approvals#" (id) } { "Review " (id) } };
@@ -90,19 +91,16 @@ fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, M
     for diagnosis in status::visible_diagnoses(&snapshot.status) {
         let title = status::title(diagnosis);
         let mood =
-            if title.tone == Tone::Plain { DisplaySeverity::Neutral } else { title.tone.into() };
-        found.push(finding(
-            mood,
-            &title.text,
-            status::circumstances(diagnosis, snapshot.status.at.wall),
-        ));
+            if title.tone == Tone::Plain { Neutral } else { title.tone.into() };
+        let circumstances = status::circumstances(diagnosis, snapshot.status.at.wall);
+        found.push(finding(mood, &title.text, circumstances));
     }
     let past_target = status::missed_targets(&snapshot.status);
     if !past_target.is_empty() {
         let items = html! { @for it in past_target { span.item { (it) } " " } };
         found.push((
-            DisplaySeverity::Warn,
-            html! { (badge(DisplaySeverity::Warn, "outside target")) span { (items) } },
+            Warn,
+            html! { (badge(Warn, "outside target")) span { (items) } },
         ));
     }
     let levels = trends.reading.value.iter().flat_map(|all| all.iter());
@@ -138,7 +136,7 @@ fn service_levels(trends: &Trends) -> Markup {
     let level = |place: usize, it: &SloStatus| {
         let verdict = it.verdict();
         let mood = if it.level.is_none() && verdict.tone == Tone::Plain {
-            DisplaySeverity::Neutral
+            Neutral
         } else {
             verdict.tone.into()
         };

@@ -1,6 +1,7 @@
 //! The promotions page: one promotion's timeline, and the list of recent promotions.
 
 use super::charts;
+use super::widgets::DisplaySeverity::{Bad, Busy, Good, Neutral, Warn};
 use super::widgets::{
     DisplaySeverity, badge, command, describe_promotion, panel, promotion_link, render_reading,
     table, time, time_of_day,
@@ -74,11 +75,11 @@ fn write_pause(promotion: &Promotion) -> String {
 
 fn state_badge(promotion: &Promotion) -> Markup {
     let mood = match promotion.state {
-        State::Waiting | State::Running => DisplaySeverity::Busy,
-        State::Ended(Outcome::Done) => DisplaySeverity::Good,
-        State::Ended(Outcome::RolledBack { .. }) => DisplaySeverity::Bad,
-        State::Ended(Outcome::Expired | Outcome::Void { .. }) => DisplaySeverity::Warn,
-        State::Ended(_) => DisplaySeverity::Neutral,
+        State::Waiting | State::Running => Busy,
+        State::Ended(Outcome::Done) => Good,
+        State::Ended(Outcome::RolledBack { .. }) => Bad,
+        State::Ended(Outcome::Expired | Outcome::Void { .. }) => Warn,
+        State::Ended(_) => Neutral,
     };
     badge(mood, short_state(promotion))
 }
@@ -113,7 +114,7 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
     let it = &status.promotion;
     let mut events = vec![(
         it.opened.wall,
-        DisplaySeverity::Good,
+        Good,
         "requested",
         format!("by {}: {}", it.requester, reason(it)),
     )];
@@ -122,7 +123,7 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
             approval.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         events.push((
             approval.at.wall,
-            DisplaySeverity::Good,
+            Good,
             "approved",
             format!("by {user}{reason}"),
         ));
@@ -133,13 +134,13 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
         events.push(match &receipt.failed {
             None => (
                 receipt.at.wall,
-                DisplaySeverity::Good,
+                Good,
                 "notified",
                 receipt.call.driver.to_string(),
             ),
             Some(cause) => (
                 receipt.at.wall,
-                DisplaySeverity::Warn,
+                Warn,
                 "not notified",
                 format!("{}: {cause}", receipt.call.driver),
             ),
@@ -158,11 +159,11 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
 
 fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
     let (mood, word, note) = match &record.state {
-        StepState::Pending => (DisplaySeverity::Neutral, "pending", ""),
-        StepState::Started => (DisplaySeverity::Busy, "running", ""),
-        StepState::Done { note } => (DisplaySeverity::Good, "done", note.as_str()),
-        StepState::Skipped { why } => (DisplaySeverity::Neutral, "skipped", why.as_str()),
-        StepState::Failed { why } => (DisplaySeverity::Bad, "failed", why.as_str()),
+        StepState::Pending => (Neutral, "pending", ""),
+        StepState::Started => (Busy, "running", ""),
+        StepState::Done { note } => (Good, "done", note.as_str()),
+        StepState::Skipped { why } => (Neutral, "skipped", why.as_str()),
+        StepState::Failed { why } => (Bad, "failed", why.as_str()),
     };
     let bar = record.started.zip(period).map_or(html! {}, |(started, (first, last))| {
         let (from, to) = (started.log, record.ended.map_or(last, |at| at.log));

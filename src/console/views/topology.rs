@@ -1,5 +1,6 @@
 //! The diagram of regions and the links between them.
 
+use super::widgets::DisplaySeverity::{Bad, Busy, Good, Neutral, Warn};
 use super::widgets::DisplaySeverity;
 use crate::monitor::NodeSnapshot;
 use cryptorun_core::machine::diagnose::Class;
@@ -29,7 +30,7 @@ pub fn render(snapshot: &NodeSnapshot) -> Markup {
                     line x1=(x1) y1=(y1) x2=(x2) y2=(y2) {}
                     g transform={ "translate(" ((x1 + x2) / 2) " " ((y1 + y2) / 2) ")" } {
                         rect x="-39" y="-13" width="78" height="26" rx="13" {}
-                        text y="5" { @if mood != DisplaySeverity::Good { (mood.icon()) " " } (text) }
+                        text y="5" { @if mood != Good { (mood.icon()) " " } (text) }
                     }
                 }
             }
@@ -60,28 +61,28 @@ fn centre(place: usize, count: usize) -> (i32, i32) {
 fn state(snapshot: &NodeSnapshot, region: &RegionStatus) -> (DisplaySeverity, String) {
     let diagnosed = snapshot.status.diagnoses.iter().find_map(|it| match &it.class {
         Class::Drained { region: of } if *of == region.region => {
-            Some((DisplaySeverity::Neutral, "drained"))
+            Some((Neutral, "drained"))
         }
         Class::RegionLost { region: of } if *of == region.region => Some(if it.confirmed {
-            (DisplaySeverity::Bad, "LOST")
+            (Bad, "LOST")
         } else {
-            (DisplaySeverity::Warn, "silent")
+            (Warn, "silent")
         }),
         Class::WorkerDown { region: of } if *of == region.region => {
-            Some((DisplaySeverity::Bad, "worker down"))
+            Some((Bad, "worker down"))
         }
         _ => None,
     });
     let (mood, text) = match (diagnosed, region.link) {
-        _ if !snapshot.is_confirmed() => (DisplaySeverity::Neutral, "unconfirmed"),
+        _ if !snapshot.is_confirmed() => (Neutral, "unconfirmed"),
         (Some(diagnosed), _) => diagnosed,
-        (None, Link::Isolated { .. }) => (DisplaySeverity::Bad, "cut off"),
-        (None, Link::Reconciling { .. }) => (DisplaySeverity::Busy, "catching up"),
+        (None, Link::Isolated { .. }) => (Bad, "cut off"),
+        (None, Link::Reconciling { .. }) => (Busy, "catching up"),
         (None, Link::Connected) if region.health >= HEALTHY_MIN => {
-            (DisplaySeverity::Good, "healthy")
+            (Good, "healthy")
         }
         (None, Link::Connected) => {
-            return (DisplaySeverity::Warn, format!("health {} %", region.health / 10));
+            return (Warn, format!("health {} %", region.health / 10));
         }
     };
     (mood, text.to_owned())
@@ -103,9 +104,9 @@ fn link(a: &RegionStatus, b: &RegionStatus) -> (DisplaySeverity, String) {
             report.data.get(&to.region).is_some_and(|path| path.down_for() > Millis::ZERO);
     }
     match rtt_us {
-        _ if is_down => (DisplaySeverity::Bad, "down".to_owned()),
-        _ if is_data_down => (DisplaySeverity::Warn, "no data".to_owned()),
-        Some(rtt_us) => (DisplaySeverity::Good, Millis(rtt_us.div_ceil(1000)).to_string()),
-        None => (DisplaySeverity::Neutral, "unknown".to_owned()),
+        _ if is_down => (Bad, "down".to_owned()),
+        _ if is_data_down => (Warn, "no data".to_owned()),
+        Some(rtt_us) => (Good, Millis(rtt_us.div_ceil(1000)).to_string()),
+        None => (Neutral, "unknown".to_owned()),
     }
 }

@@ -1,7 +1,7 @@
 //! Audit log operations: paging, signed checkpoints, inclusion proofs and hash chain verification.
 
 use super::{Api, ReadQuery};
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::model::audit::{
     AuditEntry, AuditFilter, Checkpoint, Proof, ProofBuilder, Signed, verify,
 };
@@ -28,7 +28,7 @@ const SCAN_MAX: usize = 10 * PAGE_MAX;
 
 impl Api {
     /// Handles `GET /v1/audit`.
-    pub async fn audit(&self, which: AuditQuery, query: ReadQuery) -> Result<AuditPage, ApiError> {
+    pub async fn audit(&self, which: AuditQuery, query: ReadQuery) -> ApiResult<AuditPage> {
         self.prepare_read(query).await?;
         let (start, end) = self.audit_span();
         let limit = which.limit.unwrap_or(PAGE_DEFAULT).clamp(1, PAGE_MAX);
@@ -54,7 +54,7 @@ impl Api {
         limit: usize,
         filter: &AuditFilter,
         (start, end): (Position, Position),
-    ) -> Result<AuditPage, ApiError> {
+    ) -> ApiResult<AuditPage> {
         let mut entries = Vec::new();
         let mut through = from - 1;
         let last = end.seq.min(through.saturating_add(SCAN_MAX as u64));
@@ -78,7 +78,7 @@ impl Api {
     }
 
     /// Reads recent entries from the state machine and older ones from this node's audit files.
-    async fn audit_entries(&self, from: u64, max: usize) -> Result<Vec<AuditEntry>, ApiError> {
+    async fn audit_entries(&self, from: u64, max: usize) -> ApiResult<Vec<AuditEntry>> {
         let from = from.max(1);
         let (oldest, mut kept) = self.read_machine(|machine, _| {
             let audit = machine.audit();
@@ -90,9 +90,7 @@ impl Api {
         if from >= oldest {
             return Ok(kept);
         }
-        let filed = self.log().audit(from, max).await.map_err(|error| ApiError::Internal {
-            why: format!("cannot read this node's audit log: {error}"),
-        })?;
+        let filed = self.log().audit(from, max).await.map_err(|error| ApiError::internal(format!("cannot read this node's audit log: {error}")))?;
         let mut entries: Vec<_> = filed.into_iter().filter(|entry| entry.seq < oldest).collect();
         entries.append(&mut kept);
         entries.truncate(max);
@@ -100,11 +98,9 @@ impl Api {
     }
 
     /// Handles `GET /v1/audit/checkpoint`: returns the end of the audit log, signed by this node.
-    pub async fn audit_checkpoint(&self, query: ReadQuery) -> Result<Signed, ApiError> {
+    pub async fn audit_checkpoint(&self, query: ReadQuery) -> ApiResult<Signed> {
         self.prepare_read(query).await?;
-        self.checkpoint().ok_or_else(|| ApiError::Conflict {
-            why: "this node has no certificate to sign with, or no audit yet".to_owned(),
-        })
+        self.checkpoint().ok_or_else(|| ApiError::conflict("this node has no certificate to sign with, or no audit yet"))
     }
 
     /// Signs the current end of the audit log. Returns `None` without TLS or before initialization.
@@ -119,7 +115,7 @@ impl Api {
 
     /// Handles `GET /v1/audit/{seq}/proof`. Reads every entry up to the checkpoint, one page at a time.
     #[boxed]
-    pub async fn audit_proof(&self, seq: u64, query: ReadQuery) -> Result<Proof, ApiError> {
+    pub async fn audit_proof(&self, seq: u64, query: ReadQuery) -> ApiResult<Proof> {
         // Read the start first, so that the checkpoint extends it even if old entries are pruned in between.
         let start = self.read_machine(|machine, _| machine.audit_start());
         let under = self.audit_checkpoint(query).await?;
@@ -157,7 +153,7 @@ impl Api {
 
     /// Handles `GET /v1/audit/verify`: verifies the hash chain from its oldest retained entry to its end.
     #[boxed]
-    pub async fn audit_verify(&self, query: ReadQuery) -> Result<AuditVerdict, ApiError> {
+    pub async fn audit_verify(&self, query: ReadQuery) -> ApiResult<AuditVerdict> {
         self.prepare_read(query).await?;
         let (start, end) = self.audit_span();
         let mut at = start;
@@ -189,5 +185,5 @@ impl Api {
 }
 
 fn entry_not_fetched_error(entry: u64) -> ApiError {
-    ApiError::Conflict { why: format!("entry {entry} is not on this node yet: ask another") }
+    ApiError::conflict(format!("entry {entry} is not on this node yet: ask another"))
 }

@@ -4,10 +4,10 @@
 //! initialization, a restore may be sent to any node with an empty disk. That node waits for the others, starts Raft
 //! and proposes the backup in parts.
 
-use super::init::InitialVoters;
+use super::init::node_addresses;
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cryptorun_core::machine::Machine;
@@ -17,7 +17,7 @@ use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::{Act, Begin, Finish, NodeAddress, Progress, Restore};
 use cryptorun_core::model::users::Role;
 use cryptorun_core::wire::{
-    Accepted, Backup, Consistency, RestoreFinishRequest, RestorePartRequest, RestoreRequest,
+    Accepted, Backup, RestoreFinishRequest, RestorePartRequest, RestoreRequest,
 };
 use cryptorun_raft::codec::record;
 
@@ -27,15 +27,14 @@ const FORMAT: u32 = 1;
 impl Api {
     /// Handles `GET /v1/cluster/backup`: returns state confirmed by a quorum or, with `alone`, this node's state
     /// including uncommitted entries.
-    pub async fn backup(&self, alone: bool) -> Result<Backup, ApiError> {
+    pub async fn backup(&self, alone: bool) -> ApiResult<Backup> {
         if alone {
             let cannot =
-                |error| ApiError::Internal { why: format!("cannot read the log: {error}") };
+                |error| ApiError::internal(format!("cannot read the log: {error}"));
             let alone = self.log().local_snapshot().await.map_err(cannot)?;
             return encode_backup(&alone.machine, alone.index, alone.committed);
         }
-        self.prepare_read(ReadQuery { consistency: Consistency::Linearizable, wait_index: None })
-            .await?;
+        self.prepare_read(ReadQuery::default()).await?;
         self.read_machine(|machine, index| encode_backup(machine, index, index))
     }
 
@@ -44,16 +43,10 @@ impl Api {
         &self,
         caller: &Caller,
         request: RestoreRequest,
-    ) -> Result<Accepted, ApiError> {
-        if let Some(id) =
-            self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id))
-        {
-            return Err(Refusal::AlreadyFounded { id }.into());
-        }
+    ) -> ApiResult<Accepted> {
+        self.require_uninitialized()?;
         let begin = decode_begin(&request.begin)?;
-        let who =
-            caller.operator().ok_or_else(|| ApiError::not_allowed(&caller.actor, Role::Admin));
-        let person = begin.cluster.config.people.get(who?);
+        let person = begin.cluster.config.people.get(caller.require_user(Role::Admin)?);
         if !person.is_some_and(|person| person.has_global_role(Role::Admin)) {
             return Err(ApiError::not_allowed(&caller.actor, Role::Admin));
         }
@@ -65,28 +58,21 @@ impl Api {
                 addresses.len()
             )));
         }
-        let gathered: InitialVoters = self.gather_voters(&addresses).await?;
+        let gathered = self.gather_voters(&addresses).await?;
         let needs = begin.cluster.version;
         if gathered.version < needs {
-            return Err(ApiError::Conflict {
-                why: format!(
+            return Err(ApiError::conflict(format!(
                     "the backup needs cluster version {needs}, and a node supports only up to {}",
                     gathered.version
-                ),
-            });
+                )));
         }
         self.start_raft(&gathered).await?;
         // A repeated request resumes the restore in progress.
-        let next = self.read_machine(|machine, _| match machine.restored() {
-            Some(restored)
-                if restored.backup == request.backup && Some(&restored.by) == caller.operator() =>
-            {
-                match restored.progress {
-                    Progress::Arriving { next, .. } => Some(next),
-                    _ => None,
-                }
-            }
-            _ => None,
+        let next = self.read_machine(|machine, _| {
+            let restored = machine.restored()?;
+            let Progress::Arriving { next, .. } = restored.progress else { return None };
+            let is_same = restored.backup == request.backup && Some(&restored.by) == caller.operator();
+            is_same.then_some(next)
         });
         if let Some(next) = next {
             let index = *self.log().applied().borrow();
@@ -94,8 +80,7 @@ impl Api {
         }
         let act = Act::Begin(Box::new(begin));
         let command = Command::Restore(Restore { backup: request.backup, act });
-        let (index, outcome) = self.submit_after_first_election(caller, command).await?;
-        Ok(Accepted { index, outcome })
+        self.submit_after_first_election(caller, command).await
     }
 
     /// Handles `POST /v1/cluster/restore/parts`.
@@ -103,14 +88,14 @@ impl Api {
         &self,
         caller: &Caller,
         request: RestorePartRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let mut records: Vec<Record> = request.audit.into_iter().map(Record::Audit).collect();
         for text in &request.records {
             records.push(decode_record(text)?);
         }
         let act = Act::Part { part: request.part, records };
         let command = Command::Restore(Restore { backup: request.backup, act });
-        self.submit_accepted(caller, None, command).await
+        self.submit(caller, None, command).await
     }
 
     /// Handles `POST /v1/cluster/restore/finish`.
@@ -118,12 +103,12 @@ impl Api {
         &self,
         caller: &Caller,
         request: RestoreFinishRequest,
-    ) -> Result<Accepted, ApiError> {
-        caller.operator().ok_or_else(|| ApiError::not_allowed(&caller.actor, Role::Admin))?;
+    ) -> ApiResult<Accepted> {
+        caller.require_user(Role::Admin)?;
         let begin =
             self.read_machine(|machine, _| match machine.restored().map(|r| &r.progress) {
                 Some(Progress::Arriving { begin, .. }) => Ok(begin.clone()),
-                _ => Err(ApiError::Conflict { why: "no restore is under way".to_owned() }),
+                _ => Err(ApiError::conflict("no restore is under way")),
             })?;
         let second = self.deps().platform.clock.wall().0 / 1000;
         let act = Act::Finish(Finish {
@@ -133,7 +118,7 @@ impl Api {
             seats: self.node_addresses_of(&begin, &request.seats)?,
         });
         let command = Command::Restore(Restore { backup: request.backup, act });
-        let accepted = self.submit_accepted(caller, None, command).await?;
+        let accepted = self.submit(caller, None, command).await?;
         tracing::warn!(actor = %caller.actor, index = accepted.index, "the cluster was restored");
         Ok(accepted)
     }
@@ -144,46 +129,29 @@ impl Api {
         &self,
         begin: &Begin,
         moved: &[NodeAddress],
-    ) -> Result<Vec<NodeAddress>, ApiError> {
+    ) -> ApiResult<Vec<NodeAddress>> {
         let config = &begin.cluster.config;
-        let own = (self.deps().region.clone(), self.log().node());
-        let nodes: Vec<_> = self
-            .deps()
-            .peers
-            .iter()
-            .map(|(node, at)| (at.region.clone(), *node))
-            .chain([own])
-            .collect();
-        if let Some(address) =
-            moved.iter().find(|address| !config.regions.contains_key(&address.region))
-        {
-            return Err(ApiError::bad_request(format!(
-                "the backup has no region {}",
-                address.region
-            )));
+        let peers = self.deps().peers.iter().map(|(node, at)| (&at.region, *node));
+        let nodes: Vec<_> = peers.chain([(self.region(), self.log().node())]).collect();
+        if let Some(region) = moved.iter().map(|it| &it.region).find(|it| !config.regions.contains_key(*it)) {
+            return Err(ApiError::bad_request(format!("the backup has no region {region}")));
         }
-        let addresses = config.regions.iter().map(|(region, known)| {
-            if let Some(address) = moved.iter().find(|address| address.region == *region) {
-                return Ok(address.clone());
+        let addresses = node_addresses(config).into_iter().map(|address| {
+            let region = &address.region;
+            if let Some(moved) = moved.iter().find(|it| it.region == *region) {
+                return Ok(moved.clone());
             }
-            let node = nodes.iter().find(|(there, _)| there == region).map(|(_, node)| *node);
-            let missing = || {
-                ApiError::bad_request(format!(
-                    "this node's file names no peer in {region}, as the backup does"
-                ))
+            let Some(&(_, node)) = nodes.iter().find(|(at, _)| *at == region) else {
+                let reason = format!("this node's file names no peer in {region}, as the backup does");
+                return Err(ApiError::bad_request(reason));
             };
-            Ok(NodeAddress {
-                region: region.clone(),
-                node: node.ok_or_else(missing)?,
-                raft: known.raft.clone(),
-                api: known.api.clone(),
-            })
+            Ok(NodeAddress { node, ..address })
         });
         addresses.collect()
     }
 }
 
-fn encode_backup(machine: &Machine, index: u64, committed: u64) -> Result<Backup, ApiError> {
+fn encode_backup(machine: &Machine, index: u64, committed: u64) -> ApiResult<Backup> {
     let (begin, records) = cryptorun_core::machine::backup(machine).ok_or(Refusal::NotFounded)?;
     let Begin { cluster, clock, audit, marks } = begin;
     let (name, id) = (cluster.config.name.clone(), cluster.id);
@@ -210,13 +178,13 @@ fn encode_backup(machine: &Machine, index: u64, committed: u64) -> Result<Backup
     })
 }
 
-fn encode_record(record: &Record) -> Result<String, ApiError> {
+fn encode_record(record: &Record) -> ApiResult<String> {
     let bytes = record::encode(record)
-        .map_err(|error| ApiError::Internal { why: format!("cannot write a record: {error}") })?;
+        .map_err(|error| ApiError::internal(format!("cannot write a record: {error}")))?;
     Ok(STANDARD.encode(bytes))
 }
 
-fn decode_record(text: &str) -> Result<Record, ApiError> {
+fn decode_record(text: &str) -> ApiResult<Record> {
     let bad = |why: String| {
         ApiError::bad_request(format!("a record of the backup cannot be read: {why}"))
     };
@@ -224,20 +192,13 @@ fn decode_record(text: &str) -> Result<Record, ApiError> {
     record::decode(&bytes).map_err(|error| bad(error.to_string()))
 }
 
-fn decode_begin(texts: &[String]) -> Result<Begin, ApiError> {
+fn decode_begin(texts: &[String]) -> ApiResult<Begin> {
     let records: Vec<Record> =
         texts.iter().map(|text| decode_record(text)).collect::<Result<_, _>>()?;
-    match <[Record; 4]>::try_from(records) {
-        Ok(
-            [
-                Record::Cluster(cluster),
-                Record::Clock(clock),
-                Record::AuditHead(audit),
-                Record::AuditMarks(marks),
-            ],
-        ) => Ok(Begin { cluster, clock, audit, marks }),
-        _ => Err(ApiError::bad_request(
-            "a backup begins with cluster, clock, and the audit's head and marks",
-        )),
-    }
+    use Record::{AuditHead, AuditMarks, Clock, Cluster};
+    let Ok([Cluster(cluster), Clock(clock), AuditHead(audit), AuditMarks(marks)]) = <[Record; 4]>::try_from(records) else {
+        let reason = "a backup begins with cluster, clock, and the audit's head and marks";
+        return Err(ApiError::bad_request(reason));
+    };
+    Ok(Begin { cluster, clock, audit, marks })
 }

@@ -1,34 +1,28 @@
 //! Operations that list the nodes' certificates and trusted CAs.
 
 use super::Api;
-use crate::peer_rpc::{self, PeerReply, PeerRequest};
-use crate::problem::ApiError;
+use super::nodes::PeerQueryError;
+use crate::peer_rpc::{PeerReply, PeerRequest};
+use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::wire::{Credentials, NodeCredentials};
 use futures_util::future::join_all;
-use std::time::Duration;
-
-/// Allows for three intercontinental round trips.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Api {
     /// Handles `GET /v1/certs`: returns this process's certificates, or an error if it runs without TLS.
-    pub fn node_certs(&self) -> Result<Credentials, ApiError> {
-        self.own_credentials().ok_or_else(|| ApiError::Conflict {
-            why: "this node runs without certificates".to_owned(),
-        })
+    pub fn node_certs(&self) -> ApiResult<Credentials> {
+        self.own_credentials().ok_or_else(|| ApiError::conflict("this node runs without certificates"))
     }
 
     /// Handles `GET /v1/cluster/certs`: collects the certificates of every member.
-    pub async fn certs(&self) -> Result<Vec<NodeCredentials>, ApiError> {
+    pub async fn certs(&self) -> ApiResult<Vec<NodeCredentials>> {
         let members = self.log().members();
         let requests = members.iter().map(|member| self.credentials_of(member.node));
         let answers = join_all(requests).await;
-        let certificates = members.into_iter().zip(answers).map(|(member, answer)| {
-            let (credentials, cause) = match answer {
-                Ok(credentials) => (Some(credentials), None),
-                Err(why) => (None, Some(why)),
-            };
-            NodeCredentials { node: member.node, region: member.at.region, credentials, cause }
+        let certificates = members.into_iter().zip(answers).map(|(member, answer)| NodeCredentials {
+            node: member.node,
+            region: member.at.region,
+            cause: answer.as_ref().err().map(ToString::to_string),
+            credentials: answer.ok(),
         });
         Ok(certificates.collect())
     }
@@ -37,18 +31,14 @@ impl Api {
         self.deps().tls.as_ref().map(|tls| tls.credentials())
     }
 
-    async fn credentials_of(&self, node: u64) -> Result<Credentials, String> {
-        let without = || "it runs without certificates".to_owned();
+    async fn credentials_of(&self, node: u64) -> Result<Credentials, PeerQueryError> {
         if node == self.log().node() {
-            return self.own_credentials().ok_or_else(without);
+            return self.own_credentials().ok_or(PeerQueryError::NoCertificates);
         }
-        match peer_rpc::ask(self.log(), node, &PeerRequest::Credentials, REQUEST_TIMEOUT).await {
-            Ok(PeerReply::Credentials(certificates)) => {
-                certificates.map(|certificates| *certificates).ok_or_else(without)
-            }
-            Ok(PeerReply::Failed(failed)) => Err(format!("{failed:?}")),
-            Ok(_) => Err("unexpected response".to_owned()),
-            Err(error) => Err(error.to_string()),
+        match self.query_peer(node, &PeerRequest::Credentials).await? {
+            PeerReply::Credentials(Some(credentials)) => Ok(*credentials),
+            PeerReply::Credentials(None) => Err(PeerQueryError::NoCertificates),
+            _ => Err(PeerQueryError::Unexpected),
         }
     }
 }

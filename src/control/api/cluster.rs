@@ -1,12 +1,11 @@
 //! Cluster operations: status, leadership transfer, snapshots and configuration drift.
 
-use super::nodes::STATUS_TIMEOUT;
 use super::{Api, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::clock_sync::is_clock_wrong;
 use crate::log::MemberView;
-use crate::peer_rpc::{self, PeerReply, PeerRequest};
-use crate::problem::ApiError;
+use crate::peer_rpc::{PeerReply, PeerRequest};
+use crate::problem::{ApiError, ApiResult};
 use crate::views::{self, ReadContext};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
@@ -17,10 +16,10 @@ use cryptorun_platform::boxed;
 
 impl Api {
     /// Handles `GET /v1/cluster`.
-    pub async fn cluster(&self, query: ReadQuery) -> Result<ClusterStatus, ApiError> {
+    pub async fn cluster(&self, query: ReadQuery) -> ApiResult<ClusterStatus> {
         let mut seen = match self.read_context(query).await {
             // An uninitialized cluster has no quorum to confirm a read, and no state that could be stale.
-            Err(_) if self.read_machine(|machine, _| machine.cluster().is_none()) => {
+            Err(_) if self.cluster_id().is_none() => {
                 self.ensure_peers_are_uninitialized().await?;
                 self.read_context(ReadQuery { consistency: Consistency::Stale, wait_index: None })
                     .await?
@@ -32,6 +31,7 @@ impl Api {
         let (hash_index, state_hash) = self.log().state_hash();
         Ok(self.read_machine(|machine, index| {
             let cluster = machine.cluster();
+            let config = cluster.map(|c| &c.config);
             let mut at = views::read_at(machine, index, &seen);
             at.index = hash_index;
             ClusterStatus {
@@ -39,10 +39,7 @@ impl Api {
                 id: cluster.map(|c| c.id),
                 version: cluster.map_or(0, |c| c.version),
                 incarnation: cluster.map_or(0, |c| c.incarnation),
-                members: members
-                    .iter()
-                    .map(|m| member(m, leader, cluster.map(|c| &c.config)))
-                    .collect(),
+                members: members.iter().map(|m| member(m, leader, config)).collect(),
                 timing: cluster.map(|c| c.config.timing),
                 config_version: cluster.map_or(0, |c| c.config.version),
                 state_hash,
@@ -61,7 +58,7 @@ impl Api {
         if seen.consistency == Consistency::Stale {
             return members;
         }
-        let reply = peer_rpc::ask(self.log(), leader, &PeerRequest::Members, STATUS_TIMEOUT).await;
+        let reply = self.query_peer(leader, &PeerRequest::Members).await;
         let Ok(PeerReply::Members(progress)) = reply else { return members };
         for member in &mut members {
             if let Some(known) = progress.iter().find(|known| known.node == member.node) {
@@ -81,34 +78,32 @@ impl Api {
         &self,
         caller: &Caller,
         request: TransferRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         self.require_leader()?;
         let (region, node) = self.read_machine(|machine, _| {
             let region = resolve_region(machine, &request.to)?;
             if is_clock_wrong(machine, &region) {
                 let why = format!("the node in {region} cannot lead until its clock is corrected");
-                return Err(ApiError::Conflict { why });
+                return Err(ApiError::conflict(why));
             }
             let node =
                 machine.cluster().and_then(|c| c.config.regions.get(&region)).map(|r| r.node);
             Ok::<_, ApiError>((region, node.ok_or(Refusal::NotFounded)?))
         })?;
-        let moved = self.log().transfer_leader(node).await;
-        moved.map_err(|error| ApiError::Conflict { why: error.to_string() })?;
+        self.log().transfer_leader(node).await?;
         tracing::info!(actor = %caller.actor, to = %region, "leadership transferred");
         Ok(Accepted { index: *self.log().applied().borrow(), outcome: Outcome::Done })
     }
 
     /// Handles `POST /v1/cluster/snapshot`: writes a snapshot on this node.
-    pub async fn snapshot(&self) -> Result<Accepted, ApiError> {
-        let written = self.log().snapshot().await;
-        written.map_err(|error| ApiError::Conflict { why: error.to_string() })?;
+    pub async fn snapshot(&self) -> ApiResult<Accepted> {
+        self.log().snapshot().await?;
         Ok(Accepted { index: *self.log().applied().borrow(), outcome: Outcome::Done })
     }
 
     /// Describes each difference between `node.yaml` and the replicated configuration.
     pub fn config_drift(&self) -> Vec<String> {
-        let (node, region) = (self.log().node(), &self.deps().region);
+        let (node, region) = (self.log().node(), self.region());
         self.read_machine(|machine, _| {
             let Some(cluster) = machine.cluster() else { return Vec::new() };
             let config = &cluster.config;
@@ -142,12 +137,10 @@ impl Api {
 }
 
 fn member(view: &MemberView, leader: Option<u64>, config: Option<&ClusterConfig>) -> Member {
+    let region = config.and_then(|config| config.region_of(view.node));
     Member {
         node: view.node,
-        region: config
-            .and_then(|config| config.region_of(view.node))
-            .cloned()
-            .unwrap_or_else(|| RegionName::from("unknown")),
+        region: region.cloned().unwrap_or_else(|| RegionName::from("unknown")),
         voter: view.voter,
         leader: leader == Some(view.node),
         matched: view.matched,

@@ -3,7 +3,7 @@
 use super::promotions::check_reason_length;
 use super::{Api, ReadQuery, resolve_region};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiResult};
 use cryptorun_core::machine::drain_plan;
 use cryptorun_core::model::command::{Command, ProposeRules, RestoreRegion};
 use cryptorun_core::model::rules::Change;
@@ -18,7 +18,7 @@ impl Api {
         caller: &Caller,
         region: &str,
         query: ReadQuery,
-    ) -> Result<DrainStatus, ApiError> {
+    ) -> ApiResult<DrainStatus> {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let region = resolve_region(machine, region)?;
@@ -38,12 +38,12 @@ impl Api {
         key: Option<&str>,
         region: &str,
         request: DrainRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         check_reason_length(request.reason.as_deref())?;
         let region = self.read_machine(|machine, _| resolve_region(machine, region))?;
         let change = Change::Drain { region, span: Millis(request.for_ms) };
         let command = Command::ProposeRules(ProposeRules { change, reason: request.reason });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Handles `DELETE /v1/regions/{region}/drain`: ends the drain.
@@ -52,9 +52,9 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         region: &str,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let region = self.read_machine(|machine, _| resolve_region(machine, region))?;
         let command = Command::RestoreRegion(RestoreRegion { region });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 }

@@ -1,11 +1,11 @@
 //! Operations on this node's recorded history: simulations, incident exports and the refusal ledger.
 
 use super::{Api, resolve_region, resolve_scope};
-use crate::caller::Caller;
 use crate::history::{ReportHistory, day_of};
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use crate::refusals::refusals;
-use crate::{replay, simulate};
+use crate::replay;
+use crate::simulate::{self, SimulationWindow};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -13,7 +13,7 @@ use cryptorun_core::wire::{Incident, Refusals, Simulation, SimulationRequest};
 use cryptorun_platform::disk::RealDisk;
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -24,15 +24,14 @@ impl Api {
     /// Handles `POST /v1/simulations`: replays this node's history to show what would have been decided.
     pub async fn simulate(
         &self,
-        _: &Caller,
         request: &SimulationRequest,
-    ) -> Result<Simulation, ApiError> {
+    ) -> ApiResult<Simulation> {
         let window = self.read_machine(|machine, _| window(machine, request))?;
         self.read_history(move |history| simulate::replay(history, &window)).await
     }
 
     /// Handles `GET /v1/incident`: exports a time window of this node's history for offline replay.
-    pub async fn incident(&self, (start, end): (WallTime, WallTime)) -> Result<Incident, ApiError> {
+    pub async fn incident(&self, (start, end): (WallTime, WallTime)) -> ApiResult<Incident> {
         check_window(start, end)?;
         let (mut days, mut bytes) = (BTreeMap::<String, Vec<String>>::new(), 0);
         let days = self.read_history(move |history| {
@@ -58,7 +57,7 @@ impl Api {
         &self,
         (tier, group): (Tier, &str),
         (start, end): (Option<WallTime>, Option<WallTime>),
-    ) -> Result<Refusals, ApiError> {
+    ) -> ApiResult<Refusals> {
         const A_DAY: Millis = Millis::mins(24 * 60);
         let scope = self.scope_id(tier, group)?;
         let end = end.unwrap_or_else(|| self.cluster_time());
@@ -71,24 +70,18 @@ impl Api {
     async fn read_history<T: Send + 'static>(
         &self,
         read: impl FnOnce(&ReportHistory) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, ApiError> {
+    ) -> ApiResult<T> {
         let cancel = CancellationToken::new();
         let history = self.deps().history.with_cancellation(cancel.clone());
         let _waits = cancel.drop_guard();
-        match tokio::task::spawn_blocking(move || read(&history)).await {
-            Ok(found) => found.map_err(|e| ApiError::Internal {
-                why: format!("cannot read the recorded history: {e}"),
-            }),
-            Err(_) => Err(ApiError::Internal { why: "reading the history was stopped".to_owned() }),
-        }
+        let task = tokio::task::spawn_blocking(move || read(&history)).await;
+        task.map_err(|_| ApiError::internal("reading the history was stopped"))?
+            .map_err(|e| ApiError::internal(format!("cannot read the recorded history: {e}")))
     }
 }
 
 /// Validates a simulation request and resolves its names against `machine`.
-fn window(
-    machine: &Machine,
-    request: &SimulationRequest,
-) -> Result<simulate::SimulationWindow, ApiError> {
+fn window(machine: &Machine, request: &SimulationRequest) -> ApiResult<SimulationWindow> {
     let scope = resolve_scope(machine, request.tier, &request.group)?;
     let from = resolve_region(machine, &request.from)?;
     let to = resolve_region(machine, &request.to)?;
@@ -100,25 +93,32 @@ fn window(
         )));
     }
     let (start, end) = (request.start, request.end);
-    Ok(simulate::SimulationWindow { scope, from, to, start, end, policy })
+    Ok(SimulationWindow { scope, from, to, start, end, policy })
+}
+
+/// The reason why an exported incident cannot be replayed.
+#[derive(Debug, thiserror::Error)]
+pub enum OfflineSimulationError {
+    #[error("cannot read {}: {}", .0.display(), .1)]
+    Read(PathBuf, io::Error),
+    #[error("{} has no incident that covers {}", .0.display(), .1)]
+    NotCovered(PathBuf, WallTime),
+    #[error(transparent)]
+    InvalidRequest(Box<ApiError>),
 }
 
 /// Replays an exported incident without a cluster.
-///
-/// # Errors
-/// Fails if the folder has no incident that covers the start, or the request is invalid for the incident.
-pub fn simulate_offline(folder: &Path, request: &SimulationRequest) -> Result<Simulation, String> {
+pub fn simulate_offline(folder: &Path, request: &SimulationRequest) -> Result<Simulation, OfflineSimulationError> {
+    use OfflineSimulationError::{InvalidRequest, NotCovered, Read};
     let history = ReportHistory::for_reading(Arc::new(RealDisk::new(folder.to_owned())));
-    let unread = |error: io::Error| format!("cannot read {}: {error}", folder.display());
-    let machine = replay::machine_at(&history, request.start).map_err(unread)?;
-    let machine = machine.ok_or_else(|| {
-        format!("{} has no incident that covers {}", folder.display(), request.start)
-    })?;
-    let window = window(&machine, request).map_err(|error| error.to_string())?;
-    simulate::replay(&history, &window).map_err(unread)
+    let unreadable = |error| Read(folder.to_owned(), error);
+    let machine = replay::machine_at(&history, request.start).map_err(unreadable)?;
+    let machine = machine.ok_or_else(|| NotCovered(folder.to_owned(), request.start))?;
+    let window = window(&machine, request).map_err(|error| InvalidRequest(error.into()))?;
+    simulate::replay(&history, &window).map_err(unreadable)
 }
 
-fn check_window(start: WallTime, end: WallTime) -> Result<(), ApiError> {
+fn check_window(start: WallTime, end: WallTime) -> ApiResult<()> {
     match start < end {
         true => Ok(()),
         false => Err(ApiError::bad_request(format!(

@@ -8,11 +8,12 @@ use crate::authz::authorize;
 use crate::caller::Caller;
 use crate::log::Member;
 use crate::peer_rpc::{self, Hello, PeerReply, PeerRequest};
-use crate::problem::ApiError;
-use cryptorun_core::model::command::{Command, Found, Initialize, Outcome, SetClusterVersion};
-use cryptorun_core::model::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
+use crate::problem::{ApiError, ApiResult};
+use cryptorun_core::model::command::{Command, Found, Initialize, SetClusterVersion};
+use cryptorun_core::model::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId, RegionConfig};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::NodeAddress;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Accepted, InitRequest, Versions};
 use cryptorun_platform::boxed;
 use cryptorun_raft::DiskId;
@@ -20,7 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long initialization waits for the other nodes to respond.
-pub const INIT_TIMEOUT: Duration = Duration::from_secs(60);
+const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the first election and the first commit.
@@ -38,13 +39,9 @@ pub(super) struct InitialVoters {
 impl Api {
     /// Handles `POST /v1/cluster/init`.
     #[boxed]
-    pub async fn init(&self, caller: &Caller, request: InitRequest) -> Result<Accepted, ApiError> {
+    pub async fn init(&self, caller: &Caller, request: InitRequest) -> ApiResult<Accepted> {
         let config = request.config;
-        if let Some(id) =
-            self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id))
-        {
-            return Err(Refusal::AlreadyFounded { id }.into());
-        }
+        self.require_uninitialized()?;
         let cluster = Found { id: self.generate_cluster_id(), config: config.clone() };
         let found = Command::Found(cluster.clone());
         self.read_machine(|machine, _| authorize(machine, &caller.actor, &found))?;
@@ -56,26 +53,27 @@ impl Api {
         let version = gathered.version;
         if version < config.min_cluster_version() {
             let why = "a node runs an older program that cannot replicate symbols or application scopes; upgrade it first";
-            return Err(ApiError::Conflict { why: why.to_owned() });
+            return Err(ApiError::conflict(why));
         }
         self.start_raft(&gathered).await?;
         let initialize = Command::Initialize(Initialize { cluster, version });
-        let (index, outcome) = if initialize.min_cluster_version() <= version {
+        let accepted = if initialize.min_cluster_version() <= version {
             self.submit_after_first_election(caller, initialize).await?
         } else {
             // A node with an older program needs two commits. A worker's session must not come between.
             let done = self.submit_after_first_election(caller, found).await?;
             if version > CLUSTER_VERSION_MIN {
-                self.submit_after_first_election(
-                    caller,
-                    Command::SetClusterVersion(SetClusterVersion { version }),
-                )
-                .await?;
+                let upgrade = Command::SetClusterVersion(SetClusterVersion { version });
+                self.submit_after_first_election(caller, upgrade).await?;
             }
             done
         };
-        tracing::info!(name = config.name, index, version, "cluster initialized");
-        Ok(Accepted { index, outcome })
+        tracing::info!(name = config.name, index = accepted.index, version, "cluster initialized");
+        Ok(accepted)
+    }
+
+    pub(super) fn require_uninitialized(&self) -> ApiResult<()> {
+        self.cluster_id().map_or(Ok(()), |id| Err(Refusal::AlreadyFounded { id }.into()))
     }
 
     pub(super) fn generate_cluster_id(&self) -> ClusterId {
@@ -84,12 +82,11 @@ impl Api {
     }
 
     /// Starts Raft with these voters, unless an earlier attempt already did.
-    pub(super) async fn start_raft(&self, gathered: &InitialVoters) -> Result<(), ApiError> {
-        if gathered.started {
-            return Ok(());
+    pub(super) async fn start_raft(&self, gathered: &InitialVoters) -> ApiResult<()> {
+        if !gathered.started {
+            self.log().initialize(gathered.voters.clone()).await?;
         }
-        let started = self.log().initialize(gathered.voters.clone()).await;
-        started.map_err(|error| ApiError::Conflict { why: error.to_string() })
+        Ok(())
     }
 
     /// Submits one of a new cluster's first commands, retrying until a leader is elected.
@@ -97,7 +94,7 @@ impl Api {
         &self,
         caller: &Caller,
         command: Command,
-    ) -> Result<(u64, Outcome), ApiError> {
+    ) -> ApiResult<Accepted> {
         let first = async {
             loop {
                 match self.submit(caller, None, command.clone()).await {
@@ -112,33 +109,24 @@ impl Api {
     }
 
     /// Checks that the configuration has `expect` nodes and lists this node in its own region.
-    fn check_initial_config(&self, config: &ClusterConfig, expect: u32) -> Result<(), ApiError> {
-        let named = config.regions.len();
-        if usize::try_from(expect) != Ok(named) {
-            return Err(ApiError::bad_request(format!(
-                "expect {expect}: the configuration names {named} nodes"
-            )));
-        }
-        let node = self.log().node();
-        match config.regions.get(&self.deps().region) {
-            Some(region) if region.node == node => Ok(()),
-            Some(region) => Err(ApiError::bad_request(format!(
-                "the configuration has node {} in {}, but this is node {node}",
-                region.node,
-                self.deps().region
-            ))),
-            None => Err(ApiError::bad_request(format!(
-                "the configuration does not name this node's region, {}",
-                self.deps().region
-            ))),
-        }
+    fn check_initial_config(&self, config: &ClusterConfig, expect: u32) -> ApiResult<()> {
+        let (count, node, region) = (config.regions.len(), self.log().node(), self.region());
+        let problem = match config.regions.get(region).map(|it| it.node) {
+            _ if usize::try_from(expect) != Ok(count) => format!("expect {expect}: the configuration names {count} nodes"),
+            Some(listed) if listed == node => return Ok(()),
+            Some(listed) => {
+                format!("the configuration has node {listed} in {region}, but this is node {node}")
+            }
+            None => format!("the configuration does not name this node's region, {region}"),
+        };
+        Err(ApiError::bad_request(problem))
     }
 
     /// Waits for a [`Hello`] from every node, and checks its identity and that it belongs to no cluster.
     pub(super) async fn gather_voters(
         &self,
         addresses: &[NodeAddress],
-    ) -> Result<InitialVoters, ApiError> {
+    ) -> ApiResult<InitialVoters> {
         let mut gathered = InitialVoters {
             voters: BTreeMap::new(),
             started: !self.log().is_empty(),
@@ -146,12 +134,7 @@ impl Api {
         };
         let asking = async {
             for address in addresses {
-                let hello = loop {
-                    match self.request_hello(address.node).await {
-                        Some(hello) => break hello,
-                        None => tokio::time::sleep(POLL_INTERVAL).await,
-                    }
-                };
+                let hello = self.wait_for_hello(address.node).await;
                 if let Some(cluster) = hello.cluster {
                     return Err(Refusal::AlreadyFounded { id: cluster }.into());
                 }
@@ -167,24 +150,29 @@ impl Api {
             }
             Ok::<(), ApiError>(())
         };
-        match tokio::time::timeout(INIT_TIMEOUT, asking).await {
-            Ok(done) => done?,
-            Err(_) => {
-                let missing: Vec<String> = addresses
-                    .iter()
-                    .filter(|address| !gathered.voters.contains_key(&address.node))
-                    .map(|address| format!("node {} in {}", address.node, address.region))
-                    .collect();
-                return Err(ApiError::NotReady {
-                    why: format!(
-                        "these nodes did not respond with an empty disk within {} s: {}; nothing was initialized",
-                        INIT_TIMEOUT.as_secs(),
-                        missing.join(", ")
-                    ),
-                });
+        if let Ok(result) = tokio::time::timeout(INIT_TIMEOUT, asking).await {
+            return result.map(|()| gathered);
+        }
+        let missing: Vec<String> = addresses
+            .iter()
+            .filter(|address| !gathered.voters.contains_key(&address.node))
+            .map(|address| format!("node {} in {}", address.node, address.region))
+            .collect();
+        Err(ApiError::not_ready(format!(
+            "these nodes did not respond with an empty disk within {} s: {}; nothing was initialized",
+            INIT_TIMEOUT.as_secs(),
+            missing.join(", ")
+        )))
+    }
+
+    /// Polls a node until it responds. The caller sets the timeout.
+    pub(super) async fn wait_for_hello(&self, node: u64) -> Hello {
+        loop {
+            match self.request_hello(node).await {
+                Some(hello) => return hello,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
-        Ok(gathered)
     }
 
     pub(super) async fn request_hello(&self, node: u64) -> Option<Hello> {
@@ -201,10 +189,10 @@ impl Api {
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             node: self.log().node(),
-            region: self.deps().region.clone(),
+            region: self.region().clone(),
             name: self.deps().name.clone(),
             empty: self.log().is_empty(),
-            cluster: self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id)),
+            cluster: self.cluster_id(),
             disk: self.log().disk(),
             versions: Versions::OWN,
         }
@@ -212,15 +200,10 @@ impl Api {
 }
 
 pub(super) fn node_addresses(config: &ClusterConfig) -> Vec<NodeAddress> {
-    let regions = config.regions.iter();
-    regions
-        .map(|(region, at)| NodeAddress {
-            region: region.clone(),
-            node: at.node,
-            raft: at.raft.clone(),
-            api: at.api.clone(),
-        })
-        .collect()
+    let address = |(region, at): (&RegionName, &RegionConfig)| {
+        NodeAddress { region: region.clone(), node: at.node, raft: at.raft.clone(), api: at.api.clone() }
+    };
+    config.regions.iter().map(address).collect()
 }
 
 pub(super) fn member(address: &NodeAddress, hello: &Hello) -> Member {

@@ -12,13 +12,12 @@ use super::{Api, resolve_region};
 use crate::caller::Caller;
 use crate::log::Member;
 use crate::peer_rpc::Hello;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::model::command::{Command, RemoveNode};
 use cryptorun_core::model::restore::NodeAddress;
 use cryptorun_core::model::users::Role;
-use cryptorun_core::wire::{Accepted, AddMemberRequest};
+use cryptorun_core::wire::{Accepted, AddMemberRequest, Versions};
 use cryptorun_raft::DiskId;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(90);
@@ -31,38 +30,31 @@ impl Api {
         &self,
         caller: &Caller,
         request: AddMemberRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         self.require_leader()?;
         let region = self.read_machine(|machine, _| resolve_region(machine, &request.region))?;
-        let address = NodeAddress {
-            region: region.clone(),
-            node: request.node,
-            raft: request.raft,
-            api: request.api,
-        };
+        let AddMemberRequest { node, raft, api, replaces, .. } = request;
+        let address = NodeAddress { region: region.clone(), node, raft, api };
         let join = async {
             let member = self.log().members().into_iter().find(|m| m.node == address.node);
             if member.as_ref().is_some_and(|member| member.voter) {
                 return Ok(());
             }
-            self.check_one_node_per_region(&address, request.replaces)?;
-            self.join_as_learner(
-                &address,
-                member.and_then(|member| member.at.disk).map(DiskId::number),
-            )
-            .await?;
+            self.check_one_node_per_region(&address, replaces)?;
+            let joined_disk = member.and_then(|member| member.at.disk).map(DiskId::number);
+            self.join_as_learner(&address, joined_disk).await?;
             // Catching up is slow, so the caller may have lost the admin role in the meantime.
             self.check_membership_command(caller, &Command::SetNodeAddress(address.clone()))?;
-            let voted = match request.replaces {
-                None => self.log().promote(address.node).await,
-                Some(old) => self.log().replace(old, address.node).await,
-            };
-            voted.map_err(|error| ApiError::Conflict { why: error.to_string() })
+            match replaces {
+                None => self.log().promote(node).await?,
+                Some(old) => self.log().replace(old, node).await?,
+            }
+            Ok::<_, ApiError>(())
         };
         // Record the region's new node in the log. A repeated request records it again.
         let command = Command::SetNodeAddress(address.clone());
         let accepted = self.change_members(caller, command, join).await?;
-        tracing::info!(actor = %caller.actor, node = request.node, %region, "a member was added");
+        tracing::info!(actor = %caller.actor, node, %region, "a member was added");
         Ok(accepted)
     }
 
@@ -72,15 +64,15 @@ impl Api {
         &self,
         caller: &Caller,
         command: Command,
-        change: impl Future<Output = Result<(), ApiError>> + Send,
-    ) -> Result<Accepted, ApiError> {
+        change: impl Future<Output = ApiResult<()>> + Send,
+    ) -> ApiResult<Accepted> {
         self.check_membership_command(caller, &command)?;
         change.await?;
-        self.submit_accepted(caller, None, command).await
+        self.submit(caller, None, command).await
     }
 
     /// Checks that the state machine would accept this membership command from the caller.
-    fn check_membership_command(&self, caller: &Caller, command: &Command) -> Result<(), ApiError> {
+    fn check_membership_command(&self, caller: &Caller, command: &Command) -> ApiResult<()> {
         let denied = || ApiError::not_allowed(&caller.actor, Role::Admin);
         let who = caller.operator().ok_or_else(denied)?;
         self.read_machine(|machine, _| match command {
@@ -97,35 +89,26 @@ impl Api {
         &self,
         address: &NodeAddress,
         replaces: Option<u64>,
-    ) -> Result<(), ApiError> {
-        let members = self.log().members();
+    ) -> ApiResult<()> {
+        let (members, NodeAddress { node, region, .. }) = (self.log().members(), address);
         if let Some(old) = replaces {
             let Some(member) = members.iter().find(|member| member.node == old) else {
-                return Err(ApiError::bad_request(format!(
-                    "node {old} is not a member, so it cannot be replaced"
-                )));
+                let reason = format!("node {old} is not a member, so it cannot be replaced");
+                return Err(ApiError::bad_request(reason));
             };
-            if member.at.region != address.region {
-                return Err(ApiError::bad_request(format!(
-                    "node {old} is in {}, but the new node is in {}",
-                    member.at.region, address.region
-                )));
+            let old_region = &member.at.region;
+            if old_region != region {
+                let reason = format!("node {old} is in {old_region}, but the new node is in {region}");
+                return Err(ApiError::bad_request(reason));
             }
         }
-        let there = members.iter().find(|member| {
-            member.at.region == address.region
-                && member.node != address.node
-                && Some(member.node) != replaces
-        });
-        match there {
+        let mut in_region = members.iter().filter(|it| it.at.region == *region).map(|it| it.node);
+        match in_region.find(|other| other != node && Some(*other) != replaces) {
             None => Ok(()),
-            Some(other) => Err(ApiError::Conflict {
-                why: format!(
-                    "node {} is already in {}; to replace it with node {}: cryptorun cluster replace \
-                     --old {} --node {} …",
-                    other.node, address.region, address.node, other.node, address.node
-                ),
-            }),
+            Some(other) => Err(ApiError::conflict(format!(
+                "node {other} is already in {region}; to replace it with node {node}: cryptorun cluster replace \
+                 --old {other} --node {node} …"
+            ))),
         }
     }
 
@@ -134,7 +117,7 @@ impl Api {
         &self,
         address: &NodeAddress,
         joined: Option<u64>,
-    ) -> Result<(), ApiError> {
+    ) -> ApiResult<()> {
         let hello = self.connect_to_new_node(address).await?;
         if hello.node != address.node {
             let (found, wanted) = (hello.node, address.node);
@@ -142,66 +125,51 @@ impl Api {
                 "the process in {} runs as node {found}; set `node: {wanted}` in its node.yaml and restart it",
                 hello.region
             );
-            return Err(ApiError::Conflict { why });
+            return Err(ApiError::conflict(why));
         }
         // A learner from an earlier attempt has a non-empty disk, so it is recognized by its disk id.
         let is_resuming = joined.is_some() && hello.disk == joined;
         if hello.region != address.region || !(hello.empty || is_resuming) {
-            return Err(ApiError::Conflict {
-                why: format!(
+            return Err(ApiError::conflict(format!(
                     "node {} of {} has {} disk; a new member needs an empty one and must be in {}",
                     hello.node,
                     hello.region,
                     if hello.empty { "an empty" } else { "a used" },
                     address.region
-                ),
-            });
+                )));
         }
         self.check_version_supported(&hello)?;
         if !is_resuming {
-            let added = self.log().add_learner(address.node, member(address, &hello)).await;
-            added.map_err(|error| ApiError::Conflict { why: error.to_string() })?;
+            self.log().add_learner(address.node, member(address, &hello)).await?;
         }
         self.wait_until_caught_up(address.node).await
     }
 
     /// Connects to the node at `address` and waits for its [`Hello`].
-    async fn connect_to_new_node(&self, address: &NodeAddress) -> Result<Hello, ApiError> {
+    async fn connect_to_new_node(&self, address: &NodeAddress) -> ApiResult<Hello> {
         self.deps().peer_directory.add_candidate(address.node, &Member::from(address));
-        let asking = async {
-            loop {
-                match self.request_hello(address.node).await {
-                    Some(hello) => break hello,
-                    None => tokio::time::sleep(POLL_INTERVAL).await,
-                }
-            }
-        };
-        tokio::time::timeout(CONNECT_TIMEOUT, asking).await.map_err(|_| ApiError::NotReady {
-            why: format!(
+        let hello = self.wait_for_hello(address.node);
+        tokio::time::timeout(CONNECT_TIMEOUT, hello).await.map_err(|_| ApiError::not_ready(format!(
                 "node {} does not answer at {} within {} s; is it up, and are this cluster's nodes \
                  among its peers?",
                 address.node,
                 address.raft,
                 CONNECT_TIMEOUT.as_secs()
-            ),
-        })
+            )))
     }
 
-    fn check_version_supported(&self, hello: &Hello) -> Result<(), ApiError> {
+    fn check_version_supported(&self, hello: &Hello) -> ApiResult<()> {
         let version = self.read_machine(|machine, _| machine.cluster().map_or(0, |c| c.version));
-        let versions = hello.versions;
-        if (versions.min..=versions.max).contains(&version) {
+        let Hello { node, versions: Versions { min, max }, .. } = *hello;
+        if (min..=max).contains(&version) {
             return Ok(());
         }
-        Err(ApiError::Conflict {
-            why: format!(
-                "node {} supports cluster versions {} to {}, and this cluster is at {version}",
-                hello.node, versions.min, versions.max
-            ),
-        })
+        Err(ApiError::conflict(format!(
+            "node {node} supports cluster versions {min} to {max}, and this cluster is at {version}"
+        )))
     }
 
-    async fn wait_until_caught_up(&self, node: u64) -> Result<(), ApiError> {
+    async fn wait_until_caught_up(&self, node: u64) -> ApiResult<()> {
         let target = *self.log().applied().borrow();
         let matched = || {
             let members = self.log().members();
@@ -212,17 +180,15 @@ impl Api {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(CATCH_UP_TIMEOUT, catching).await.map_err(|_| ApiError::NotReady {
-            why: format!(
+        tokio::time::timeout(CATCH_UP_TIMEOUT, catching).await.map_err(|_| ApiError::not_ready(format!(
                 "node {node} is a learner and has reached index {} of {target}; repeat the request to \
                  make it a voter",
                 matched().unwrap_or(0)
-            ),
-        })
+            )))
     }
 
     /// Handles `DELETE /v1/cluster/members/{node}`. Leader only.
-    pub async fn remove_member(&self, caller: &Caller, node: u64) -> Result<Accepted, ApiError> {
+    pub async fn remove_member(&self, caller: &Caller, node: u64) -> ApiResult<Accepted> {
         self.require_leader()?;
         let members = self.log().members();
         let Some(member) = members.iter().find(|member| member.node == node) else {
@@ -233,14 +199,11 @@ impl Api {
                 self.check_quorum_without(node)?;
             }
             if node == self.log().node() {
-                return Err(ApiError::Conflict {
-                    why: format!(
+                return Err(ApiError::conflict(format!(
                         "node {node} is the leader; first run: cryptorun cluster transfer-leader --to …"
-                    ),
-                });
+                    )));
             }
-            let removed = self.log().remove(node).await;
-            removed.map_err(|error| ApiError::Conflict { why: error.to_string() })
+            self.log().remove(node).await.map_err(ApiError::from)
         };
         let command = Command::RemoveNode(RemoveNode { region: member.at.region.clone(), node });
         let accepted = self.change_members(caller, command, leave).await?;
@@ -249,25 +212,18 @@ impl Api {
     }
 
     /// Checks that a majority of the remaining voters is responding.
-    fn check_quorum_without(&self, node: u64) -> Result<(), ApiError> {
+    fn check_quorum_without(&self, node: u64) -> ApiResult<()> {
         let members = self.log().members();
-        let staying: BTreeSet<u64> =
-            members.iter().filter(|m| m.voter && m.node != node).map(|m| m.node).collect();
+        let staying: Vec<_> = members.iter().filter(|m| m.voter && m.node != node).collect();
         let own = self.log().node();
-        let answering = members
-            .iter()
-            .filter(|m| staying.contains(&m.node))
-            .filter(|m| m.node == own || m.answered.is_some())
-            .count();
+        let answering = staying.iter().filter(|m| m.node == own || m.answered.is_some()).count();
         if answering * 2 > staying.len() {
             return Ok(());
         }
-        Err(ApiError::Conflict {
-            why: format!(
+        Err(ApiError::conflict(format!(
                 "without node {node} there would be {} voters, of which {answering} respond: that is no \
                  quorum; replace the unreachable node instead",
                 staying.len()
-            ),
-        })
+            )))
     }
 }

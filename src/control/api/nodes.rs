@@ -2,25 +2,33 @@
 
 use super::Api;
 use crate::log::CallError;
-use crate::peer_rpc::{self, PeerReply, PeerRequest};
-use crate::problem::ApiError;
+use crate::peer_rpc::{self, ForwardError, PeerReply, PeerRequest};
+use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{NodeSeen, NodeStatus, Versions};
 use futures_util::future::join_all;
 use std::time::Duration;
 
 /// Allows for three intercontinental round trips.
-pub(super) const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The reason why a node's status or certificates are unavailable.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PeerQueryError {
+    #[error(transparent)]
+    Unreachable(#[from] ApiError),
+    #[error("{0:?}")]
+    Failed(ForwardError),
+    #[error("unexpected response")]
+    Unexpected,
+    #[error("it runs without certificates")]
+    NoCertificates,
+}
 
 impl Api {
     /// Handles `GET /v1/cluster/node`: returns this node's status. Needs no quorum.
-    pub async fn node_status(&self) -> Result<NodeStatus, ApiError> {
-        Ok(self.local_status())
-    }
-
-    pub(crate) fn local_status(&self) -> NodeStatus {
+    pub fn node_status(&self) -> NodeStatus {
         let (log, parts) = (self.log(), self.deps());
         let extent = log.positions();
         NodeStatus {
@@ -29,7 +37,7 @@ impl Api {
             program: env!("CARGO_PKG_VERSION").to_owned(),
             versions: Versions::OWN,
             disk: log.disk().map(|disk| format!("{disk:016x}")),
-            cluster: self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id)),
+            cluster: self.cluster_id(),
             empty: log.is_empty(),
             leads: log.leadership().borrow().may_propose,
             term: extent.term,
@@ -59,7 +67,7 @@ impl Api {
     }
 
     /// Handles `GET /v1/cluster/nodes`: collects every member's status and compares their state hashes.
-    pub async fn nodes(&self) -> Result<Vec<NodeSeen>, ApiError> {
+    pub async fn nodes(&self) -> ApiResult<Vec<NodeSeen>> {
         self.ensure_current()?;
         let (members, conditions) = (self.log().members(), self.log().conditions());
         let requests = members.iter().map(|member| self.fetch_node_status(member.node, None));
@@ -69,16 +77,13 @@ impl Api {
             min_applied.and_then(|index| Some((index, self.log().state_hash_at(index)?)));
         let mut seen = Vec::new();
         for (member, answer) in members.iter().zip(answers) {
+            let wiped = NodeCondition::Wiped;
             let (standing, cause) = match answer {
                 Ok((standing, _)) => (Some(standing), None),
-                Err(_) if conditions.get(&member.node) == Some(&NodeCondition::Wiped) => (
-                    None,
-                    Some(format!(
-                        "it {}; see: cryptorun cluster replace --help",
-                        NodeCondition::Wiped
-                    )),
-                ),
-                Err(why) => (None, Some(why)),
+                Err(_) if conditions.get(&member.node) == Some(&wiped) => {
+                    (None, Some(format!("it {wiped}; see: cryptorun cluster replace --help")))
+                }
+                Err(error) => (None, Some(error.to_string())),
             };
             let agrees = match (&standing, compared) {
                 (Some(_), Some((index, own))) => {
@@ -99,31 +104,26 @@ impl Api {
     }
 
     /// Refuses to describe the cluster from a node that is empty or outdated, so that a client asks the next one.
-    pub(super) fn ensure_current(&self) -> Result<(), ApiError> {
+    pub(super) fn ensure_current(&self) -> ApiResult<()> {
         match self.log().conditions().get(&self.log().node()) {
-            Some(condition) => Err(ApiError::NotReady { why: format!("this node {condition}") }),
+            Some(condition) => Err(ApiError::not_ready(format!("this node {condition}"))),
             None if self.log().is_empty() => Err(ApiError::no_local_state()),
             None => Ok(()),
         }
     }
 
     /// Refuses to call the cluster uninitialized if a peer belongs to one. Members reject a wiped node's calls.
-    pub(super) async fn ensure_peers_are_uninitialized(&self) -> Result<(), ApiError> {
-        let is_member = async |peer: &u64| match peer_rpc::call(
-            self.log(),
-            *peer,
-            &PeerRequest::Hello,
-            STATUS_TIMEOUT,
-        )
-        .await
-        {
-            Ok(PeerReply::Hello(hello)) => hello.cluster.is_some(),
-            other => matches!(other, Err(CallError::Refused(_))),
+    pub(super) async fn ensure_peers_are_uninitialized(&self) -> ApiResult<()> {
+        let is_member = async |peer: &u64| {
+            match peer_rpc::call(self.log(), *peer, &PeerRequest::Hello, STATUS_TIMEOUT).await {
+                Ok(PeerReply::Hello(hello)) => hello.cluster.is_some(),
+                other => matches!(other, Err(CallError::Refused(_))),
+            }
         };
         if join_all(self.deps().peers.keys().map(is_member)).await.contains(&true) {
             let why = "this node has an empty disk, and its peers reject it or belong to a cluster; \
                        ask one of them, or see: cryptorun cluster replace --help";
-            return Err(ApiError::NotReady { why: why.to_owned() });
+            return Err(ApiError::not_ready(why));
         }
         Ok(())
     }
@@ -143,35 +143,41 @@ impl Api {
         &self,
         node: u64,
         hash_at: Option<u64>,
-    ) -> Result<(NodeStatus, Option<Hash>), String> {
+    ) -> Result<(NodeStatus, Option<Hash>), PeerQueryError> {
         if node == self.log().node() {
             let hash = hash_at.and_then(|index| self.log().state_hash_at(index));
-            return Ok((self.local_status(), hash));
+            return Ok((self.node_status(), hash));
         }
-        match peer_rpc::ask(self.log(), node, &PeerRequest::Standing { hash_at }, STATUS_TIMEOUT)
-            .await
-        {
-            Ok(PeerReply::Standing { standing, hash }) => Ok((*standing, hash)),
-            Ok(PeerReply::Failed(failed)) => Err(format!("{failed:?}")),
-            Ok(_) => Err("unexpected response".to_owned()),
-            Err(error) => Err(error.to_string()),
+        match self.query_peer(node, &PeerRequest::Standing { hash_at }).await? {
+            PeerReply::Standing { standing, hash } => Ok((*standing, hash)),
+            _ => Err(PeerQueryError::Unexpected),
         }
     }
 
-    /// Returns the members that do not support cluster `version` or do not respond, with their supported versions.
-    pub(crate) async fn members_not_supporting(
-        &self,
-        version: u32,
-    ) -> Vec<(u64, RegionName, Option<Versions>)> {
+    pub(super) async fn query_peer(&self, node: u64, request: &PeerRequest) -> Result<PeerReply, PeerQueryError> {
+        match peer_rpc::ask(self.log(), node, request, STATUS_TIMEOUT).await? {
+            PeerReply::Failed(error) => Err(PeerQueryError::Failed(error)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Checks that every member supports cluster `version`. An unreachable member fails the check.
+    pub(super) async fn check_all_nodes_support(&self, version: u32) -> ApiResult<()> {
         let members = self.log().members();
-        let requests = members.iter().map(|member| self.request_hello(member.node));
-        let hellos = join_all(requests).await;
-        let versions = hellos.into_iter().map(|hello| hello.map(|hello| hello.versions));
-        members
-            .into_iter()
-            .zip(versions)
-            .filter(|(_, versions)| versions.is_none_or(|v| !(v.min..=v.max).contains(&version)))
-            .map(|(member, versions)| (member.node, member.at.region, versions))
-            .collect()
+        let hellos = join_all(members.iter().map(|member| self.request_hello(member.node))).await;
+        let mut problems = Vec::new();
+        for (member, hello) in members.iter().zip(hellos) {
+            let problem = match hello.map(|hello| hello.versions) {
+                Some(Versions { min, max }) if (min..=max).contains(&version) => continue,
+                Some(Versions { min, max }) => format!("supports versions {min} to {max}"),
+                None => "does not answer".to_owned(),
+            };
+            problems.push(format!("node {} in {} {problem}", member.node, member.at.region));
+        }
+        if problems.is_empty() {
+            return Ok(());
+        }
+        let problems = problems.join("; ");
+        Err(ApiError::conflict(format!("not every node is ready for version {version}: {problems}")))
     }
 }

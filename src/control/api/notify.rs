@@ -1,11 +1,11 @@
 //! Operations that show the status of notifications and send test notifications.
 
 use super::{Api, ReadQuery};
+use crate::authz::check_global_role;
 use crate::caller::Caller;
 use crate::drivers::redacted_destination;
-use crate::http::require_role_everywhere;
 use crate::notifier::every_node::{NodeResult, deliver_everywhere, failures};
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use crate::views;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::notify::due::calls;
@@ -24,7 +24,7 @@ const RECEIPTS_SHOWN: usize = 100;
 
 impl Api {
     /// Handles `GET /v1/notify`.
-    pub async fn notify(&self, query: ReadQuery) -> Result<NotifyStatus, ApiError> {
+    pub async fn notify(&self, query: ReadQuery) -> ApiResult<NotifyStatus> {
         let seen = self.read_context(query).await?;
         self.read_machine(|machine, index| {
             let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
@@ -57,18 +57,13 @@ impl Api {
         &self,
         caller: &Caller,
         request: NotifyTestRequest,
-    ) -> Result<Vec<DriverTried>, ApiError> {
+    ) -> ApiResult<Vec<DriverTried>> {
         self.require_leader()?;
         if request.driver.is_none() {
             // Testing all drivers notifies every recipient, so the role must cover all tiers and regions.
-            self.read_machine(|machine, _| {
-                require_role_everywhere(machine, caller, Role::Operator)
-            })?;
+            self.read_machine(|it, _| check_global_role(it, &caller.actor, Role::Operator))?;
         }
-        let who = caller
-            .operator()
-            .cloned()
-            .ok_or_else(|| ApiError::not_allowed(&caller.actor, Role::Operator))?;
+        let who = caller.require_user(Role::Operator)?;
         let (drivers, notice, sent) = self.read_machine(|machine, _| {
             let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
             let drivers = select_drivers(machine, request.driver.as_deref())?;
@@ -99,12 +94,12 @@ impl Api {
     }
 }
 
-fn select_drivers(machine: &Machine, named: Option<&str>) -> Result<Vec<(Name, Driver)>, ApiError> {
+fn select_drivers(machine: &Machine, named: Option<&str>) -> ApiResult<Vec<(Name, Driver)>> {
     let Some(cluster) = machine.cluster() else { return Err(ApiError::no_local_state()) };
     let all = &cluster.config.notify.drivers;
     if all.is_empty() {
         let why = "no driver is configured: `notify` in cluster.yaml names them".to_owned();
-        return Err(ApiError::Conflict { why });
+        return Err(ApiError::conflict(why));
     }
     let known = || all.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let found: Vec<(Name, Driver)> = all
@@ -112,12 +107,10 @@ fn select_drivers(machine: &Machine, named: Option<&str>) -> Result<Vec<(Name, D
         .filter(|(name, _)| named.is_none_or(|named| **name == *named))
         .map(|(name, driver)| (name.clone(), driver.clone()))
         .collect();
-    match (found.is_empty(), named) {
-        (true, Some(named)) => {
-            Err(ApiError::bad_request(format!("no driver '{named}'; known: {}", known())))
-        }
-        _ => Ok(found),
+    if let Some(named) = named.filter(|_| found.is_empty()) {
+        return Err(ApiError::bad_request(format!("no driver '{named}'; known: {}", known())));
     }
+    Ok(found)
 }
 
 fn due(machine: &Machine) -> Vec<CallDue> {

@@ -2,7 +2,7 @@
 
 use super::{Api, ReadQuery, resolve_region, resolve_scope};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use crate::views;
 use cryptorun_core::controller::dry_run;
 use cryptorun_core::machine::Machine;
@@ -38,7 +38,7 @@ impl Api {
         caller: &Caller,
         request: &PromotionRequest,
         query: ReadQuery,
-    ) -> Result<DryRun, ApiError> {
+    ) -> ApiResult<DryRun> {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let asked = resolve_request(machine, caller, request)?;
@@ -60,21 +60,17 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         request: &PromotionRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         check_reason_length(request.reason.as_deref())?;
         // Resolve the request's names against up-to-date state.
         self.prepare_read(ReadQuery::default()).await?;
         let command = self.read_machine(|machine, _| {
             let asked = resolve_request(machine, caller, request)?;
-            let plan = match &request.plan {
-                Some(named) => {
-                    Some(check_plan_hash(named, decide(machine, &asked.ask)?.plan.hash())?)
-                }
-                None => None,
-            };
+            let check = |named| check_plan_hash(named, decide(machine, &asked.ask)?.plan.hash());
+            let plan = request.plan.as_deref().map(check).transpose()?;
             command(asked, request.at, request.reason.clone(), plan)
         })?;
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Handles `GET /v1/promotions`: lists promotions, newest first.
@@ -82,7 +78,7 @@ impl Api {
         &self,
         caller: &Caller,
         query: ReadQuery,
-    ) -> Result<Vec<PromotionStatus>, ApiError> {
+    ) -> ApiResult<Vec<PromotionStatus>> {
         self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| {
             let newest_first = machine.promotions().values().rev();
@@ -96,7 +92,7 @@ impl Api {
         caller: &Caller,
         id: PromotionId,
         query: ReadQuery,
-    ) -> Result<PromotionStatus, ApiError> {
+    ) -> ApiResult<PromotionStatus> {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let promotion =
@@ -112,12 +108,12 @@ impl Api {
         key: Option<&str>,
         promotion: PromotionId,
         word: ReasonRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         self.require_leader()?;
         check_reason_length(word.reason.as_deref())?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let command = Command::Approve(Approve { promotion, reason: word.reason, certificate });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Handles `POST /v1/promotions/{id}/break-glass`. Leader only.
@@ -127,12 +123,12 @@ impl Api {
         key: Option<&str>,
         promotion: PromotionId,
         word: ReasonRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let reason =
             self.require_reason(word, &format!("a break-glass approval of {promotion}"))?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let command = Command::BreakGlass(BreakGlass { promotion, reason, certificate });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Handles `POST /v1/promotions/{id}/review`. Leader only.
@@ -142,18 +138,18 @@ impl Api {
         key: Option<&str>,
         promotion: PromotionId,
         word: ReasonRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let reason = self.require_reason(word, &format!("reviewing {promotion}"))?;
         let command = Command::ReviewGlass(ReviewGlass { promotion, reason });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Returns the request's reason. Fails if it is blank or too long, or if this node is not the leader.
-    fn require_reason(&self, word: ReasonRequest, what: &str) -> Result<String, ApiError> {
+    pub(super) fn require_reason(&self, word: ReasonRequest, what: &str) -> ApiResult<String> {
         self.require_leader()?;
-        check_reason_length(word.reason.as_deref())?;
-        let missing = || Refusal::ReasonMissing { what: what.to_owned() };
-        Ok(word.reason.filter(|reason| !reason.trim().is_empty()).ok_or_else(missing)?)
+        let reason = word.reason.unwrap_or_default();
+        check_required_reason(&reason, what)?;
+        Ok(reason)
     }
 
     /// Handles `POST /v1/promotions/{id}/deny`. Leader only.
@@ -163,9 +159,9 @@ impl Api {
         key: Option<&str>,
         promotion: PromotionId,
         word: ReasonRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let reason = self.require_reason(word, &format!("denying {promotion}"))?;
-        self.submit_accepted(caller, key, Command::Deny(Deny { promotion, reason })).await
+        self.submit(caller, key, Command::Deny(Deny { promotion, reason })).await
     }
 
     /// Handles `POST /v1/promotions/{id}/cancel`.
@@ -174,8 +170,8 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-    ) -> Result<Accepted, ApiError> {
-        self.submit_accepted(caller, key, Command::Cancel(Cancel { promotion })).await
+    ) -> ApiResult<Accepted> {
+        self.submit(caller, key, Command::Cancel(Cancel { promotion })).await
     }
 
     /// Handles `POST /v1/pauses`.
@@ -184,18 +180,15 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         request: PauseRequest,
-    ) -> Result<Accepted, ApiError> {
-        check_reason_length(Some(&request.reason))?;
-        if request.reason.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what: "a pause".to_owned() }.into());
-        }
+    ) -> ApiResult<Accepted> {
+        check_required_reason(&request.reason, "a pause")?;
         let span = Millis(request.for_ms);
         if span == Millis::ZERO || span > PAUSE_MAX {
             return Err(ApiError::bad_request(format!("for_ms must be from 1 to {}", PAUSE_MAX.0)));
         }
         let scope = self.scope_id(request.tier, &request.group)?;
         let command = Command::Pause(PauseScope { scope, reason: request.reason, span });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Handles `DELETE /v1/pauses?tier=&group=`.
@@ -204,12 +197,12 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         (tier, group): (Tier, &str),
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let scope = self.scope_id(tier, group)?;
-        self.submit_accepted(caller, key, Command::Unpause(Unpause { scope })).await
+        self.submit(caller, key, Command::Unpause(Unpause { scope })).await
     }
 
-    pub(super) fn scope_id(&self, tier: Tier, group: &str) -> Result<ScopeId, ApiError> {
+    pub(super) fn scope_id(&self, tier: Tier, group: &str) -> ApiResult<ScopeId> {
         self.read_machine(|machine, _| resolve_scope(machine, tier, group))
     }
 }
@@ -220,7 +213,7 @@ fn command(
     at: Option<WallTime>,
     reason: Option<String>,
     plan: Option<Hash>,
-) -> Result<Command, ApiError> {
+) -> ApiResult<Command> {
     let Some(at) = at else {
         let MoveRequest { kind, scope, to, .. } = ask;
         let request = RequestPromotion { kind, scope, from, to, reason, plan };
@@ -240,7 +233,7 @@ fn resolve_request(
     machine: &Machine,
     caller: &Caller,
     request: &PromotionRequest,
-) -> Result<ResolvedRequest, ApiError> {
+) -> ApiResult<ResolvedRequest> {
     let scope = resolve_scope(machine, request.tier, &request.group)?;
     let to = resolve_region(machine, &request.to)?;
     let from = request.from.as_deref().map(|from| resolve_region(machine, from)).transpose()?;
@@ -250,7 +243,7 @@ fn resolve_request(
 }
 
 /// Checks that `named` is the current plan's hash or a prefix of it, and returns the full hash.
-fn check_plan_hash(named: &str, current: Hash) -> Result<Hash, ApiError> {
+fn check_plan_hash(named: &str, current: Hash) -> ApiResult<Hash> {
     const DIGITS_MIN: usize = 4;
     if named.len() < DIGITS_MIN {
         return Err(ApiError::bad_request(format!(
@@ -263,7 +256,16 @@ fn check_plan_hash(named: &str, current: Hash) -> Result<Hash, ApiError> {
     Err(Refusal::PlanChanged { named: named.to_owned(), current: current.short() }.into())
 }
 
-pub(super) fn check_reason_length(reason: Option<&str>) -> Result<(), ApiError> {
+/// Rejects a blank or overlong reason for the action `what`.
+pub(super) fn check_required_reason(reason: &str, what: &str) -> ApiResult<()> {
+    check_reason_length(Some(reason))?;
+    if reason.trim().is_empty() {
+        return Err(Refusal::ReasonMissing { what: what.to_owned() }.into());
+    }
+    Ok(())
+}
+
+pub(super) fn check_reason_length(reason: Option<&str>) -> ApiResult<()> {
     match reason {
         Some(text) if text.len() > REASON_BYTES_MAX => Err(ApiError::bad_request(format!(
             "a reason may have at most {REASON_BYTES_MAX} bytes"

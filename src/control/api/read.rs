@@ -3,7 +3,7 @@
 use super::{Api, resolve_region, resolve_scope};
 use crate::caller::Caller;
 use crate::log::{ReadInfo, wait_applied};
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use crate::views::{self, ReadContext};
 use cryptorun_core::controller::explain::explain;
 use cryptorun_core::controller::incident::LocalView;
@@ -15,10 +15,12 @@ use cryptorun_core::wire::{
     Consistency, Explanation, RegionStatus, ScopeStatus, SessionStatus, Status, WhoAmI,
 };
 use cryptorun_platform::boxed;
+use serde::Deserialize;
 use std::time::Duration;
 
 /// The consistency options of a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(default)]
 pub struct ReadQuery {
     pub consistency: Consistency,
     /// A log index that this node must have applied before it responds.
@@ -44,7 +46,7 @@ const WAIT_INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 impl Api {
     /// Waits until the local state machine satisfies the query's consistency and `wait_index`.
     #[boxed]
-    pub(crate) async fn prepare_read(&self, query: ReadQuery) -> Result<ReadInfo, ApiError> {
+    pub(crate) async fn prepare_read(&self, query: ReadQuery) -> ApiResult<ReadInfo> {
         if query.consistency != Consistency::Stale {
             self.ensure_current()?;
         }
@@ -67,15 +69,13 @@ impl Api {
             }
             None => {
                 let waited = WAIT_INDEX_TIMEOUT.as_secs();
-                ApiError::NotReady {
-                    why: format!("timed out after {waited} s waiting for index {index}"),
-                }
+                ApiError::not_ready(format!("timed out after {waited} s waiting for index {index}"))
             }
         })
     }
 
     /// Like [`Self::prepare_read`], but also returns the metadata that the response reports about the read.
-    pub(crate) async fn read_context(&self, query: ReadQuery) -> Result<ReadContext, ApiError> {
+    pub(crate) async fn read_context(&self, query: ReadQuery) -> ApiResult<ReadContext> {
         let info = self.prepare_read(query).await?;
         let parts = self.deps();
         Ok(ReadContext {
@@ -90,19 +90,19 @@ impl Api {
 
     /// Returns what this node knows about incidents besides the replicated state.
     pub(crate) fn local_view(&self) -> LocalView {
-        let (region, conditions) = (self.deps().region.clone(), self.log().conditions());
+        let (region, conditions) = (self.region().clone(), self.log().conditions());
         LocalView { region, wall: self.cluster_time(), conditions }
     }
 
     /// Handles `GET /v1/status`.
-    pub async fn status(&self, caller: &Caller, query: ReadQuery) -> Result<Status, ApiError> {
+    pub async fn status(&self, caller: &Caller, query: ReadQuery) -> ApiResult<Status> {
         let seen = self.read_context(query).await?;
         let (drift, local) = (self.config_drift(), self.local_view());
         Ok(self.read_machine(|machine, index| {
             let mut status =
-                views::status(machine, index, &seen, caller, self.candidate_cache(), &local);
+                views::status(machine, index, &seen, caller, &self.state.candidate_cache, &local);
             status.todo.extend(drift.into_iter().map(|line| format!("config drift: {line}")));
-            status.expiring = self.expiries().warnings(seen.wall);
+            status.expiring = self.state.expiries.warnings(seen.wall);
             let renew = |line| format!("{line}: run `cryptorun pki renew` and install the bundles");
             status.todo.extend(status.expiring.iter().map(renew));
             status
@@ -114,29 +114,14 @@ impl Api {
         &self,
         caller: &Caller,
         query: ReadQuery,
-    ) -> Result<Vec<ScopeStatus>, ApiError> {
+    ) -> ApiResult<Vec<ScopeStatus>> {
         self.prepare_read(query).await?;
         let wall = self.cluster_time();
         Ok(self.read_machine(|machine, index| {
-            let scopes = machine.scopes().values();
-            let by = caller.operator();
-            let status = |scope| {
-                views::scope_status((machine, index), scope, wall, by, self.candidate_cache())
-            };
-            scopes.map(status).collect()
+            views::scope_statuses((machine, index), wall, caller, &self.state.candidate_cache)
         }))
     }
 
-    /// Handles `GET /v1/scopes/{tier}/{group}`.
-    pub async fn scope(
-        &self,
-        caller: &Caller,
-        tier: Tier,
-        group: &str,
-        query: ReadQuery,
-    ) -> Result<ScopeStatus, ApiError> {
-        self.with_scope_status(caller, tier, group, query, |_, status| status()).await
-    }
 
     /// Passes `show` the cache key of a scope's status and a closure that computes the status on a cache miss.
     pub(crate) async fn with_scope_status<R>(
@@ -146,7 +131,7 @@ impl Api {
         group: &str,
         query: ReadQuery,
         show: impl FnOnce(StatusInputs, &dyn Fn() -> ScopeStatus) -> R,
-    ) -> Result<R, ApiError> {
+    ) -> ApiResult<R> {
         self.prepare_read(query).await?;
         let wall = self.cluster_time();
         self.read_machine(|machine, index| {
@@ -154,16 +139,14 @@ impl Api {
             let scope = machine.scopes().get(&id).ok_or_else(|| ApiError::not_found("no scope"))?;
             let by = caller.operator();
             let status =
-                || views::scope_status((machine, index), scope, wall, by, self.candidate_cache());
-            Ok(show(
-                StatusInputs { moment: (index, wall), scope_and_user: (id, by.cloned()) },
-                &status,
-            ))
+                || views::scope_status((machine, index), scope, wall, by, &self.state.candidate_cache);
+            let inputs = StatusInputs { moment: (index, wall), scope_and_user: (id, by.cloned()) };
+            Ok(show(inputs, &status))
         })
     }
 
     /// Handles `GET /v1/regions`.
-    pub async fn regions(&self, query: ReadQuery) -> Result<Vec<RegionStatus>, ApiError> {
+    pub async fn regions(&self, query: ReadQuery) -> ApiResult<Vec<RegionStatus>> {
         self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| views::regions(machine)))
     }
@@ -171,9 +154,8 @@ impl Api {
     /// Handles `GET /v1/sessions`.
     pub async fn sessions(
         &self,
-        _: &Caller,
         query: ReadQuery,
-    ) -> Result<Vec<SessionStatus>, ApiError> {
+    ) -> ApiResult<Vec<SessionStatus>> {
         self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| views::sessions(machine)))
     }
@@ -184,7 +166,7 @@ impl Api {
         caller: &Caller,
         key: &str,
         query: ReadQuery,
-    ) -> Result<Request, ApiError> {
+    ) -> ApiResult<Request> {
         self.prepare_read(query).await?;
         let key = RequestKey { identity: caller.spiffe.to_string(), key: key.to_owned() };
         self.read_machine(|machine, _| machine.request(&key).cloned()).ok_or_else(|| {
@@ -199,7 +181,7 @@ impl Api {
         (tier, group): (Tier, &str),
         target: &str,
         query: ReadQuery,
-    ) -> Result<Explanation, ApiError> {
+    ) -> ApiResult<Explanation> {
         let seen = self.read_context(query).await?;
         self.read_machine(|machine, index| {
             let scope = resolve_scope(machine, tier, group)?;
@@ -217,8 +199,8 @@ impl Api {
     }
 
     /// Handles `GET /v1/whoami`.
-    pub async fn whoami(&self, caller: &Caller) -> Result<WhoAmI, ApiError> {
-        Ok(self.read_machine(|machine, _| WhoAmI {
+    pub fn whoami(&self, caller: &Caller) -> WhoAmI {
+        self.read_machine(|machine, _| WhoAmI {
             spiffe: caller.spiffe.to_string(),
             wall: Some(self.deps().platform.clock.wall()),
             grants: caller.person(machine).map(|line| line.grants.clone()).unwrap_or_default(),
@@ -233,30 +215,23 @@ impl Api {
                 .filter(|rule| super::can_approve_rule(machine, rule, caller))
                 .map(|rule| rule.id)
                 .collect(),
-        }))
+        })
     }
 
-    /// Handles `GET /v1/journal` by redirecting to the worker that has the journal.
-    pub async fn journal(
-        &self,
-        (tier, group): (Tier, &str),
-        region: Option<&str>,
-    ) -> Result<std::convert::Infallible, ApiError> {
+    /// Returns the address and the path at which a worker serves the scope's journal.
+    pub fn journal_address(&self, scope: &ScopeId, region: Option<&str>) -> ApiResult<(String, String)> {
         self.read_machine(|machine, _| {
-            let scope = resolve_scope(machine, tier, group)?;
+            let scope = resolve_scope(machine, scope.tier, scope.group.as_str())?;
             let region = match region {
                 Some(typed) => resolve_region(machine, typed)?,
-                None => self.deps().region.clone(),
+                None => self.region().clone(),
             };
             let sinks = views::sinks_of(machine, &scope);
             let sink = sinks.get(&region).filter(|(session, _)| session.key.is_worker());
             let (session, _) = sink.ok_or_else(|| {
                 ApiError::not_found(format!("no worker of {region} reports a sink of {scope}"))
             })?;
-            Err(ApiError::Moved {
-                at: session.addresses.api.clone(),
-                path: format!("/v1/journal?scope={scope}"),
-            })
+            Ok((session.addresses.api.clone(), format!("/v1/journal?scope={scope}")))
         })
     }
 }

@@ -1,9 +1,9 @@
 //! Requests or approves the failover of all scopes of a region in one call.
 
-use super::promotions::check_reason_length;
+use super::promotions::check_required_reason;
 use super::{Api, ReadQuery, resolve_region};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiResult};
 use cryptorun_core::controller::dry_run;
 use cryptorun_core::controller::region_failover::plan;
 use cryptorun_core::machine::Machine;
@@ -20,7 +20,7 @@ impl Api {
         caller: &Caller,
         region: &str,
         query: ReadQuery,
-    ) -> Result<RegionFailover, ApiError> {
+    ) -> ApiResult<RegionFailover> {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let region = resolve_region(machine, region)?;
@@ -34,18 +34,15 @@ impl Api {
         caller: &Caller,
         region: &str,
         request: RegionFailoverRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         self.require_leader()?;
-        check_reason_length(Some(&request.reason))?;
-        if request.reason.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what: "a region's failover".to_owned() }.into());
-        }
+        check_required_reason(&request.reason, "a region's failover")?;
         let mut index = self.prepare_read(ReadQuery::default()).await?.index;
         let commands = self.read_machine(|machine, _| {
             commands(machine, caller, &resolve_region(machine, region)?, &request)
         })?;
         for command in commands {
-            index = self.submit(caller, None, command).await?.0;
+            index = self.submit(caller, None, command).await?.index;
         }
         Ok(Accepted { index, outcome: Outcome::Done })
     }
@@ -62,7 +59,7 @@ fn commands(
     caller: &Caller,
     region: &RegionName,
     request: &RegionFailoverRequest,
-) -> Result<Vec<Command>, ApiError> {
+) -> ApiResult<Vec<Command>> {
     let (user, reason) = (user(caller), Some(request.reason.clone()));
     let (mut commands, mut forbidden) = (Vec::new(), None);
     for current in plan(machine, region, &user) {

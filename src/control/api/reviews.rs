@@ -3,7 +3,7 @@
 use super::promotions::check_reason_length;
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiResult};
 use cryptorun_core::model::command::{ClaimReview, Command, DecideReview, Reconcile};
 use cryptorun_core::model::reconcile::Reconciliation;
 use cryptorun_core::model::record::Review;
@@ -11,7 +11,7 @@ use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
 
 impl Api {
     /// Handles `GET /v1/reviews`: lists reviews, newest first.
-    pub async fn reviews(&self, query: ReadQuery) -> Result<Vec<Review>, ApiError> {
+    pub async fn reviews(&self, query: ReadQuery) -> ApiResult<Vec<Review>> {
         self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| machine.reviews().values().rev().cloned().collect()))
     }
@@ -22,12 +22,12 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         review: u64,
-    ) -> Result<Accepted, ApiError> {
-        self.submit_accepted(caller, key, Command::ClaimReview(ClaimReview { review })).await
+    ) -> ApiResult<Accepted> {
+        self.submit(caller, key, Command::ClaimReview(ClaimReview { review })).await
     }
 
     /// Handles `GET /v1/reconciliations`: lists each scope's last fork merge.
-    pub async fn reconciliations(&self, query: ReadQuery) -> Result<Vec<Reconciliation>, ApiError> {
+    pub async fn reconciliations(&self, query: ReadQuery) -> ApiResult<Vec<Reconciliation>> {
         self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| machine.reconciliations().values().cloned().collect()))
     }
@@ -38,12 +38,12 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         request: ReconcileRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let ReconcileRequest { tier, group, forks, reason } = request;
         check_reason_length(Some(&reason))?;
         let scope = self.scope_id(tier, &group)?;
         let command = Command::Reconcile(Reconcile { scope, forks, reason });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Handles `POST /v1/reviews/{id}/decide`.
@@ -53,10 +53,10 @@ impl Api {
         key: Option<&str>,
         review: u64,
         request: ReasonRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         check_reason_length(request.reason.as_deref())?;
         let decision = request.reason.unwrap_or_default();
         let command = Command::DecideReview(DecideReview { review, decision });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 }

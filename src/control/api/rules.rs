@@ -3,7 +3,7 @@
 use super::promotions::check_reason_length;
 use super::{Api, ReadQuery, resolve_region};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use crate::settings::check_cluster;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
@@ -21,7 +21,7 @@ use cryptorun_core::wire::{
 
 impl Api {
     /// Handles `GET /v1/config`: returns the replicated configuration with its secrets redacted.
-    pub async fn config(&self, query: ReadQuery) -> Result<ClusterConfig, ApiError> {
+    pub async fn config(&self, query: ReadQuery) -> ApiResult<ClusterConfig> {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             Ok(machine.cluster().ok_or(Refusal::NotFounded)?.config.redacted())
@@ -34,14 +34,14 @@ impl Api {
         &self,
         caller: &Caller,
         wanted: &ClusterConfig,
-    ) -> Result<Vec<Edit>, ApiError> {
+    ) -> ApiResult<Vec<Edit>> {
         self.read_machine(|machine, _| {
             let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
             let changes_it =
                 caller.person(machine).is_some_and(|it| it.has_global_role(Role::Admin));
             let known = if changes_it { config.clone() } else { config.redacted() };
             let edits = known.edits_to(&wanted.clone().comparable_to(&known));
-            let edits = edits.map_err(|fixed| ApiError::BadRequest { why: fixed.join("; ") })?;
+            let edits = edits.map_err(|fixed| ApiError::bad_request(fixed.join("; ")))?;
             Ok(edits.iter().map(Edit::redacted).collect())
         })
     }
@@ -51,7 +51,7 @@ impl Api {
         &self,
         caller: &Caller,
         query: ReadQuery,
-    ) -> Result<Vec<RuleStatus>, ApiError> {
+    ) -> ApiResult<Vec<RuleStatus>> {
         self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| {
             machine.rules().values().rev().map(|rule| rule_status(machine, rule, caller)).collect()
@@ -64,7 +64,7 @@ impl Api {
         caller: &Caller,
         id: RuleId,
         query: ReadQuery,
-    ) -> Result<RuleStatus, ApiError> {
+    ) -> ApiResult<RuleStatus> {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let rule = machine.rules().get(&id).ok_or(Refusal::NoRule { rule: id })?;
@@ -78,7 +78,7 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         request: RuleRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         self.require_leader()?;
         check_reason_length(request.reason.as_deref())?;
         let change = match request.change {
@@ -92,18 +92,16 @@ impl Api {
                 let edits = self.read_machine(|machine, _| {
                     let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
                     let secrets = Secrets { config, rules: machine.rules() };
-                    secrets.restore(edits).map_err(|why| ApiError::BadRequest { why })
+                    secrets.restore(edits).map_err(ApiError::bad_request)
                 })?;
                 let becomes = self.read_machine(|machine, _| machine.edited_config(&edits))?;
-                check_cluster(&becomes).map_err(|why| ApiError::BadRequest { why })?;
+                check_cluster(&becomes).map_err(ApiError::bad_request)?;
                 self.check_removed_regions(&edits)?;
                 Change::Configuration { edits }
             }
             RuleAsked::Adopt => Change::Adopt,
             RuleAsked::Restore => self.read_machine(|machine, _| {
-                let refused = || ApiError::Conflict {
-                    why: "this cluster has no restore that awaits approval".to_owned(),
-                };
+                let refused = || ApiError::conflict("this cluster has no restore that awaits approval");
                 let restored = machine.restored().filter(|r| r.pending_rule().is_some());
                 let restored = restored.ok_or_else(refused)?;
                 let earlier = restored.pending_rule().and_then(|id| machine.rules().get(&id));
@@ -111,7 +109,7 @@ impl Api {
             })?,
         };
         let command = Command::ProposeRules(ProposeRules { change, reason: request.reason });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Handles `POST /v1/rules/{id}/approve`. Leader only.
@@ -121,7 +119,7 @@ impl Api {
         key: Option<&str>,
         rule: RuleId,
         request: ReasonRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         self.require_leader()?;
         check_reason_length(request.reason.as_deref())?;
         let change =
@@ -134,7 +132,7 @@ impl Api {
         }
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let approve = ApproveRules { rule, reason: request.reason, certificate };
-        self.submit_accepted(caller, key, Command::ApproveRules(approve)).await
+        self.submit(caller, key, Command::ApproveRules(approve)).await
     }
 
     /// Handles `POST /v1/rules/{id}/deny`. Leader only.
@@ -144,12 +142,9 @@ impl Api {
         key: Option<&str>,
         rule: RuleId,
         request: ReasonRequest,
-    ) -> Result<Accepted, ApiError> {
-        self.require_leader()?;
-        check_reason_length(request.reason.as_deref())?;
-        let missing = || Refusal::ReasonMissing { what: format!("denying {rule}") };
-        let reason = request.reason.filter(|r| !r.trim().is_empty()).ok_or_else(missing)?;
-        self.submit_accepted(caller, key, Command::DenyRules(DenyRules { rule, reason })).await
+    ) -> ApiResult<Accepted> {
+        let reason = self.require_reason(request, &format!("denying {rule}"))?;
+        self.submit(caller, key, Command::DenyRules(DenyRules { rule, reason })).await
     }
 
     /// Handles `POST /v1/rules/{id}/cancel`.
@@ -158,8 +153,8 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         rule: RuleId,
-    ) -> Result<Accepted, ApiError> {
-        self.submit_accepted(caller, key, Command::CancelRules(CancelRules { rule })).await
+    ) -> ApiResult<Accepted> {
+        self.submit(caller, key, Command::CancelRules(CancelRules { rule })).await
     }
 
     /// Handles `POST /v1/cluster/preference`.
@@ -168,51 +163,30 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         request: PreferenceRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let regions = self.read_machine(|machine, _| {
             let named = request.regions.iter().map(|typed| resolve_region(machine, typed));
             named.collect::<Result<Vec<_>, _>>()
         })?;
         let command = Command::PreferLeader(PreferLeader { regions });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Refuses to remove a region whose node is still a Raft member.
-    fn check_removed_regions(&self, edits: &[Edit]) -> Result<(), ApiError> {
+    fn check_removed_regions(&self, edits: &[Edit]) -> ApiResult<()> {
         for member in self.log().members() {
             let (node, region) = (member.node, &member.at.region);
-            if edits
-                .iter()
-                .any(|it| matches!(it, Edit::Region { name, becomes: None, .. } if name == region))
-            {
+            let removes = |it: &Edit| matches!(it, Edit::Region { name, becomes: None, .. } if name == region);
+            if edits.iter().any(removes) {
                 let why = format!(
                     "node {node} in {region} is still a member; first run: cryptorun cluster remove --node {node}"
                 );
-                return Err(ApiError::Conflict { why });
+                return Err(ApiError::conflict(why));
             }
         }
         Ok(())
     }
 
-    /// Checks that every member supports cluster `version`. An unreachable member fails the check.
-    async fn check_all_nodes_support(&self, version: u32) -> Result<(), ApiError> {
-        let lacking = self.members_not_supporting(version).await;
-        if lacking.is_empty() {
-            return Ok(());
-        }
-        let lines: Vec<String> = lacking
-            .into_iter()
-            .map(|(node, region, versions)| match versions {
-                Some(v) => {
-                    format!("node {node} in {region} supports versions {} to {}", v.min, v.max)
-                }
-                None => format!("node {node} in {region} does not answer"),
-            })
-            .collect();
-        Err(ApiError::Conflict {
-            why: format!("not every node is ready for version {version}: {}", lines.join("; ")),
-        })
-    }
 }
 
 fn rule_status(machine: &Machine, rule: &RuleChange, caller: &Caller) -> RuleStatus {

@@ -1,10 +1,9 @@
 //! The sessions of workers and applications: open, renew, release and directives.
 
-use super::submit::Submitted;
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
 use crate::log::{read_machine, wait_applied};
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::controller::directive::{Directive, for_session};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
@@ -24,6 +23,7 @@ use cryptorun_core::wire::{
     Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
     SessionOpened,
 };
+use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -34,11 +34,13 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 const DIRECTIVES_BOUND: usize = 4;
 
 /// The versions that a renewing worker already has, so that unchanged data is not sent again.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
 pub struct KnownVersions {
     /// The log index of the worker's directives.
+    #[serde(rename = "directed")]
     pub directives_index: Option<u64>,
     /// The version of the worker's user table.
+    #[serde(rename = "people")]
     pub users_version: Option<u64>,
 }
 
@@ -48,7 +50,7 @@ impl Api {
         &self,
         caller: &Caller,
         request: OpenSessionRequest,
-    ) -> Result<SessionOpened, ApiError> {
+    ) -> ApiResult<SessionOpened> {
         let boot = u64::from_str_radix(&request.boot, 16).ok().filter(|_| request.boot.len() == 16);
         let session = match (&caller.actor, &request.scope) {
             (Actor::Worker(id), None) => SessionKey { worker: id.as_str().into(), boot: 0 },
@@ -73,7 +75,7 @@ impl Api {
             region: RegionName::from(caller.spiffe.region.as_str()),
             addresses: request.addresses,
         });
-        let (index, outcome) = self.submit(caller, None, command).await?;
+        let Accepted { index, outcome } = self.submit(caller, None, command).await?;
         let renewed = renewed(outcome)?;
         // Timings are in the configuration, which this node may not have applied yet.
         wait_applied(self.log(), index, APPLY_TIMEOUT).await;
@@ -97,19 +99,13 @@ impl Api {
         session: SessionKey,
         request: RenewRequest,
         known: KnownVersions,
-    ) -> Result<RenewAnswer, ApiError> {
-        let cluster = self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id));
-        if cluster.is_some_and(|id| id != request.cluster) {
-            return Err(ApiError::Conflict {
-                why: format!("the session belongs to another cluster, {}", request.cluster),
-            });
+    ) -> ApiResult<RenewAnswer> {
+        if self.cluster_id().is_some_and(|id| id != request.cluster) {
+            return Err(ApiError::conflict(format!("the session belongs to another cluster, {}", request.cluster)));
         }
-        let command = Command::Renew(Renew {
-            session: session.clone(),
-            seq: request.seq,
-            report: request.report,
-        });
-        let (index, outcome) = self.submit_renewal(caller, command).await?;
+        let RenewRequest { seq, report, .. } = request;
+        let command = Command::Renew(Renew { session: session.clone(), seq, report });
+        let Accepted { index, outcome } = self.submit_renewal(caller, command).await?;
         let renewed = renewed(outcome)?;
         // Do not wait for the local apply: each directive's `rev` tells the worker how recent it is.
         Ok(self.read_machine(|machine, at| RenewAnswer {
@@ -117,12 +113,9 @@ impl Api {
             wall: self.cluster_time(),
             renewed,
             directed: Some(at),
-            directives: match known
-                .directives_index
-                .is_some_and(|known| machine.last_change() <= known)
-            {
-                true => Vec::new(),
-                false => for_session(machine, &session),
+            directives: match known.directives_index {
+                Some(known) if machine.last_change() <= known => Vec::new(),
+                _ => for_session(machine, &session),
             },
             people: users_since(machine, caller, known.users_version),
             assignment: assignment_since(machine, caller, known.users_version),
@@ -135,7 +128,7 @@ impl Api {
         &self,
         caller: &Caller,
         command: Command,
-    ) -> Result<Submitted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let mut leadership = self.log().leadership();
         loop {
             let known = *leadership.borrow_and_update();
@@ -155,8 +148,8 @@ impl Api {
         &self,
         caller: &Caller,
         session: SessionKey,
-    ) -> Result<Accepted, ApiError> {
-        self.submit_accepted(caller, None, Command::EndSession(EndSession { session })).await
+    ) -> ApiResult<Accepted> {
+        self.submit(caller, None, Command::EndSession(EndSession { session })).await
     }
 
     /// Handles `POST /v1/sessions/{id}/release`.
@@ -165,10 +158,10 @@ impl Api {
         caller: &Caller,
         session: SessionKey,
         ReleaseRequest { scope, token, end, keep_for_ms }: ReleaseRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let keep_for = keep_for_ms.map(Millis);
         let command = Command::Release(Release { session, scope, token, end, keep_for });
-        self.submit_accepted(caller, None, command).await
+        self.submit(caller, None, command).await
     }
 
     /// Handles `POST /v1/sessions/{id}/handover`.
@@ -177,9 +170,9 @@ impl Api {
         caller: &Caller,
         session: SessionKey,
         HandoverRequest { promotion, token, end }: HandoverRequest,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let command = Command::Handover(Handover { session, promotion, token, end });
-        self.submit_accepted(caller, None, command).await
+        self.submit(caller, None, command).await
     }
 
     /// Handles `POST /v1/sessions/{id}/comparisons`.
@@ -189,9 +182,9 @@ impl Api {
         key: Option<&str>,
         session: SessionKey,
         found: ComparedTrades,
-    ) -> Result<Accepted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let command = Command::CompareTrades(CompareTrades { session, found });
-        self.submit_accepted(caller, key, command).await
+        self.submit(caller, key, command).await
     }
 
     /// Handles `POST /v1/sessions/{id}/acts`.
@@ -201,8 +194,8 @@ impl Api {
         key: Option<&str>,
         session: SessionKey,
         act: DataAct,
-    ) -> Result<Accepted, ApiError> {
-        self.submit_accepted(caller, key, Command::AuditDataAct(AuditDataAct { session, act }))
+    ) -> ApiResult<Accepted> {
+        self.submit(caller, key, Command::AuditDataAct(AuditDataAct { session, act }))
             .await
     }
 
@@ -215,7 +208,7 @@ impl Api {
         &self,
         caller: &Caller,
         session: SessionKey,
-    ) -> Result<mpsc::Receiver<Vec<Directive>>, ApiError> {
+    ) -> ApiResult<mpsc::Receiver<Vec<Directive>>> {
         let owner = match session.application() {
             Some((_, service)) => Actor::Service(service.to_owned()),
             None => Actor::Worker(session.worker.to_string()),
@@ -279,9 +272,9 @@ fn is_worker(caller: &Caller) -> bool {
     matches!(caller.actor, Actor::Worker(_))
 }
 
-fn renewed(outcome: Outcome) -> Result<Renewed, ApiError> {
+fn renewed(outcome: Outcome) -> ApiResult<Renewed> {
     match outcome {
         Outcome::Renewed(renewed) => Ok(renewed),
-        other => Err(ApiError::Internal { why: format!("a renewal was answered with {other:?}") }),
+        other => Err(ApiError::internal(format!("a renewal was answered with {other:?}"))),
     }
 }

@@ -5,9 +5,9 @@ use crate::authz::{authorize, is_forwardable};
 use crate::caller::Caller;
 use crate::log::{Committed, Proposal, ProposeError};
 use crate::peer_rpc;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{Command, Outcome};
+use cryptorun_core::model::command::Command;
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::session::worker_name;
@@ -22,8 +22,6 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum length of a client's idempotency key.
 const KEY_BYTES_MAX: usize = 128;
 
-/// The log index and the outcome of an applied command.
-pub type Submitted = (u64, Outcome);
 
 impl Api {
     /// Authorizes and proposes a command, and waits for its outcome. A refusal is returned as an error.
@@ -33,40 +31,21 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         command: Command,
-    ) -> Result<Submitted, ApiError> {
+    ) -> ApiResult<Accepted> {
         let request = key.map(|key| request_key(caller, key)).transpose()?;
         let actor = self.read_machine(|machine, _| {
             let candidate = application_actor(caller, &command);
-            authorize(
-                machine,
-                &candidate.clone().unwrap_or_else(|| qualified_actor(caller)),
-                &command,
-            )?;
+            let qualified = candidate.clone().unwrap_or_else(|| qualified_actor(caller));
+            authorize(machine, &qualified, &command)?;
             // An older program could not even decode the entry in order to refuse it.
-            if let Some(cluster) =
-                machine.cluster().filter(|it| command.min_cluster_version() > it.version)
-            {
-                return Err(Refusal::Version {
-                    needs: command.min_cluster_version(),
-                    has: cluster.version,
-                }
-                .into());
+            let needs = command.min_cluster_version();
+            if let Some(cluster) = machine.cluster().filter(|it| needs > it.version) {
+                return Err(Refusal::Version { needs, has: cluster.version }.into());
             }
             Ok::<_, ApiError>(candidate.unwrap_or_else(|| actor_for_log(machine, caller)))
         })?;
         let committed = self.propose(actor, request, command).await?;
-        Ok((committed.index, committed.answer?))
-    }
-
-    /// Like [`Self::submit`], but returns the API's response type.
-    pub(crate) async fn submit_accepted(
-        &self,
-        caller: &Caller,
-        key: Option<&str>,
-        command: Command,
-    ) -> Result<Accepted, ApiError> {
-        let (index, outcome) = self.submit(caller, key, command).await?;
-        Ok(Accepted { index, outcome })
+        Ok(Accepted { index: committed.index, outcome: committed.answer? })
     }
 
     /// Returns the actor that represents the caller in the log.
@@ -80,7 +59,7 @@ impl Api {
         actor: Actor,
         request: Option<RequestKey>,
         command: Command,
-    ) -> Result<Committed, ApiError> {
+    ) -> ApiResult<Committed> {
         let log = &self.deps().log;
         let mut leadership = log.leadership();
         let known = leadership.wait_for(|now| now.leader.is_some());
@@ -107,18 +86,16 @@ impl Api {
         &self,
         leader: u64,
         proposal: Proposal,
-    ) -> Result<Committed, ApiError> {
+    ) -> ApiResult<Committed> {
         if !is_forwardable(&proposal.command) {
             return Err(self.redirect_to_leader(leader));
         }
         let use_log_encoding =
             self.read_machine(|machine, _| machine.has_cluster_version(COMMAND_ENCODING_SINCE));
-        peer_rpc::propose(&*self.deps().log, leader, proposal, use_log_encoding).await.map_err(
-            |error| match error {
-                ApiError::NotLeader { node, .. } => self.redirect_to_leader(node),
-                other => other,
-            },
-        )
+        match peer_rpc::propose(self.log(), leader, proposal, use_log_encoding).await {
+            Err(ApiError::NotLeader { node, .. }) => Err(self.redirect_to_leader(node)),
+            other => other,
+        }
     }
 }
 
@@ -154,7 +131,7 @@ fn actor_for_log(machine: &Machine, caller: &Caller) -> Actor {
     }
 }
 
-fn request_key(caller: &Caller, key: &str) -> Result<RequestKey, ApiError> {
+fn request_key(caller: &Caller, key: &str) -> ApiResult<RequestKey> {
     let fits =
         !key.is_empty() && key.len() <= KEY_BYTES_MAX && key.bytes().all(|b| b.is_ascii_graphic());
     if !fits {

@@ -3,9 +3,10 @@
 //! A timer fires four times a second. It is late by as long as the process did not run, for example because it was
 //! frozen or starved of CPU, or the host was suspended.
 
+use cryptorun_platform::lock;
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 const STALL_RETENTION: Duration = Duration::from_secs(60);
@@ -61,7 +62,7 @@ impl Stalls {
     }
 
     fn state(&self) -> MutexGuard<'_, RecentStalls> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -109,12 +109,10 @@ fn alert(notice: &NoticeSent, from: WallTime, until: WallTime) -> Alert {
         ("command", notice.command.clone()),
         ("id", Some(notice.id.clone())),
     ];
-    let given = |pairs: Vec<(&'static str, Option<String>)>| {
-        pairs.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
-    };
+    let if_set = |(key, value): (&'static str, Option<String>)| Some((key, value?));
     Alert {
-        labels: given(labels.into()),
-        annotations: given(annotations.into()),
+        labels: labels.into_iter().filter_map(if_set).collect(),
+        annotations: annotations.into_iter().filter_map(if_set).collect(),
         starts_at: from.to_string(),
         ends_at: until.to_string(),
     }

@@ -100,12 +100,8 @@ impl OutputTail {
 impl fmt::Display for OutputTail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = String::from_utf8_lossy(&self.end);
-        write!(
-            f,
-            "{}{}",
-            if self.is_truncated { "…" } else { "" },
-            escape_control_chars(text.trim_end())
-        )
+        let ellipsis = if self.is_truncated { "…" } else { "" };
+        write!(f, "{ellipsis}{}", escape_control_chars(text.trim_end()))
     }
 }
 

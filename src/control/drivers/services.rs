@@ -143,18 +143,12 @@ mod tests {
     fn pagerduty_resolves_the_key_that_it_triggered() {
         let [opened, closed] =
             [page(), resolve()].map(|it| pagerduty("u", "key", &it).unwrap().body);
-        assert_eq!(
-            (&opened["event_action"], &closed["event_action"]),
-            (&json!("trigger"), &json!("resolve"))
-        );
-        assert_eq!(
-            (&opened["routing_key"], &opened["dedup_key"]),
-            (&json!("key"), &closed["dedup_key"])
-        );
-        assert_eq!(
-            (&opened["payload"]["severity"], &opened["payload"]["source"]),
-            (&json!("critical"), &json!("prod"))
-        );
+        assert_eq!(opened["event_action"], "trigger");
+        assert_eq!(closed["event_action"], "resolve");
+        assert_eq!(opened["routing_key"], "key");
+        assert_eq!(opened["dedup_key"], closed["dedup_key"]);
+        assert_eq!(opened["payload"]["severity"], "critical");
+        assert_eq!(opened["payload"]["source"], "prod");
     }
 
     #[test]
@@ -174,9 +168,8 @@ mod tests {
     #[test]
     fn pagers_get_no_notice_that_nothing_would_resolve() {
         let approved = NoticeSent { severity: Some(Severity::Info), ..notice("approved") };
-        assert!(
-            pagerduty("u", "k", &approved).is_none() && opsgenie("u", "k", &approved).is_none()
-        );
+        assert!(pagerduty("u", "k", &approved).is_none());
+        assert!(opsgenie("u", "k", &approved).is_none());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Tests of the drivers against real loopback sockets and real programs.
 
 use super::*;
+use crate::tests::world::driver;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
@@ -40,8 +41,13 @@ pub(crate) fn notice(event: &str) -> NoticeSent {
     }
 }
 
-fn driver(way: Way) -> Driver {
-    Driver { way, bearer_file: None, may_refuse: false }
+fn webhook(url: String) -> Driver {
+    driver(Way::Webhook { url })
+}
+
+/// Sends a request for approval that must fail, and returns the error's text.
+async fn delivery_error(driver: &Driver) -> String {
+    drivers().send(driver, &notice("asked")).await.unwrap_err().to_string()
 }
 
 /// Starts a server that responds to one request with this status and body. Its task returns the request.
@@ -72,12 +78,9 @@ async fn a_webhook_is_sent_the_notice_under_its_id_and_token() {
     let (at, server) = serve_one_request("204 No Content", "").await;
     let mut token = tempfile::NamedTempFile::new().unwrap();
     writeln!(token, "s3cret").unwrap();
-    let way = Way::Webhook { url: format!("http://{at}/hook?team=data") };
     let bearer_file = Some(token.path().display().to_string());
-    drivers()
-        .send(&Driver { way, bearer_file, may_refuse: false }, &notice("asked"))
-        .await
-        .unwrap();
+    let driver = Driver { bearer_file, ..webhook(format!("http://{at}/hook?team=data")) };
+    drivers().send(&driver, &notice("asked")).await.unwrap();
     let seen = server.await.unwrap();
     let (head, body) = seen.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("POST /hook?team=data HTTP/1.1\r\n"), "{head}");
@@ -103,19 +106,16 @@ async fn url_can_come_from_a_file_and_is_redacted() {
 #[tokio::test]
 async fn delivery_error_gives_the_cause_without_the_url_path() {
     let (at, server) = serve_one_request("503 Service Unavailable", "try\n later ").await;
-    let way = Way::Webhook { url: format!("http://{at}/xyzzy") };
-    let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+    let error = delivery_error(&webhook(format!("http://{at}/xyzzy"))).await;
     assert_eq!(error, format!("{at} answered 503 Service Unavailable: try later"));
     server.await.unwrap();
     // Bind without listening. A dropped listener could briefly survive in a process that another test forks.
     let unlistening = TcpSocket::new_v4().unwrap();
     unlistening.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let at = unlistening.local_addr().unwrap();
-    let way = Way::Webhook { url: format!("http://{at}/xyzzy") };
-    let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+    let error = delivery_error(&webhook(format!("http://{at}/xyzzy"))).await;
     assert!(error.starts_with(&format!("cannot reach {at}: ")), "{error}");
-    let way = Way::Webhook { url: "file:///no/such/file".to_owned() };
-    let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+    let error = delivery_error(&webhook("file:///no/such/file".to_owned())).await;
     assert!(error.starts_with("cannot read /no/such/file: "), "{error}");
 }
 
@@ -125,9 +125,7 @@ async fn private_key_file_is_not_sent_as_a_token() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     writeln!(file, "-----BEGIN PRIVATE KEY-----\nMC4CAQ\n-----END PRIVATE KEY-----").unwrap();
     let bearer_file = Some(file.path().display().to_string());
-    let way = Way::Webhook { url: format!("http://{at}/") };
-    let driver = Driver { bearer_file, ..driver(way) };
-    let error = drivers().send(&driver, &notice("asked")).await.unwrap_err().to_string();
+    let error = delivery_error(&Driver { bearer_file, ..webhook(format!("http://{at}/")) }).await;
     assert!(error.ends_with(" must hold one line") && !server.is_finished(), "{error}");
 }
 
@@ -143,8 +141,8 @@ async fn webhook_status_409_is_a_refusal() {
 #[tokio::test(start_paused = true)]
 async fn unresponsive_webhook_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let way = Way::Webhook { url: format!("http://{}/", listener.local_addr().unwrap()) };
-    let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let error = delivery_error(&webhook(url)).await;
     assert_eq!(error, "no answer within 7 s");
 }
 
@@ -168,10 +166,7 @@ async fn alert_fires_from_the_request_until_the_promotion_ends() {
     };
     let done = over(false);
     assert_eq!(done[0]["labels"], asked[0]["labels"], "the same alert is resolved");
-    assert_eq!(
-        done[0]["endsAt"], "2024-12-31T23:56:00Z",
-        "the end is in the past even for a lagging clock"
-    );
+    assert_eq!(done[0]["endsAt"], "2024-12-31T23:56:00Z", "in the past even for a lagging clock");
     assert_eq!(done[0]["startsAt"], done[0]["endsAt"]);
     assert_eq!(done.as_array().unwrap().len(), 1);
     assert_eq!(over(true)[1]["labels"]["alertname"], "CryptorunWentWrong");
@@ -191,16 +186,12 @@ fn repeated_alerts_are_deduplicated_and_firing_overrides_resolved() {
     let ended = [about("us-east-1", "isolated"), about("eu-west-1", "isolated")];
     let alerts =
         serde_json::to_value(alertmanager::alerts_to_repeat(&active, &ended, NOW)).unwrap();
-    let sent: Vec<String> = alerts
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|alert| {
-            let label = |name: &str| alert["labels"][name].as_str().unwrap().to_owned();
-            let stands = alert["endsAt"].as_str().unwrap() > "2025-01-01T00:01:00Z";
-            format!("{} {} {stands}", label("alertname"), label("subject"))
-        })
-        .collect();
+    let describe = |alert: &serde_json::Value| {
+        let label = |name: &str| alert["labels"][name].as_str().unwrap().to_owned();
+        let is_firing = alert["endsAt"].as_str().unwrap() > "2025-01-01T00:01:00Z";
+        format!("{} {} {is_firing}", label("alertname"), label("subject"))
+    };
+    let sent: Vec<String> = alerts.as_array().unwrap().iter().map(describe).collect();
     assert_eq!(
         sent,
         [
@@ -224,23 +215,16 @@ async fn program_reads_notice_from_stdin_and_exit_code_decides() {
     run(format!("cat > {}", file.display())).await.unwrap();
     let sent: NoticeSent = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     assert_eq!(sent, notice("asked"));
-    let error = run("echo no modem >&2; exit 1".to_owned()).await.unwrap_err();
-    assert_eq!(
-        error,
-        DeliveryError::Failed("/bin/sh ended with exit status: 1: no modem".to_owned())
-    );
-    let error = run("echo not tonight >&2; exit 3".to_owned()).await.unwrap_err();
-    assert_eq!(
-        error,
-        DeliveryError::Refused("/bin/sh ended with exit status: 3: not tonight".to_owned())
-    );
+    let failed = DeliveryError::Failed("/bin/sh ended with exit status: 1: no modem".into());
+    assert_eq!(run("echo no modem >&2; exit 1".to_owned()).await, Err(failed));
+    let refused = DeliveryError::Refused("/bin/sh ended with exit status: 3: not tonight".into());
+    assert_eq!(run("echo not tonight >&2; exit 3".to_owned()).await, Err(refused));
     for (program, says) in [
         ("/bin/no-such-program", "/bin/no-such-program: "),
-        ("/sbin/halt", "this node may not run /sbin/halt: add it or its folder to `programs`"),
-        ("/bin/../sbin/halt", "this node may not run /bin/../sbin/halt"),
+        ("/opt/page", "this node may not run /opt/page: add it or its folder to `programs`"),
+        ("/bin/../opt/page", "this node may not run /bin/../opt/page"),
     ] {
-        let way = Way::Command { argv: vec![program.to_owned()] };
-        let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+        let error = delivery_error(&driver(Way::Command { argv: vec![program.to_owned()] })).await;
         assert!(error.starts_with(says), "{error}");
     }
 }
@@ -256,8 +240,6 @@ async fn traffic_driver_gets_the_new_holder_in_its_environment() {
     let leads = Some(Lead { region, from, token: "0.7".parse().unwrap() });
     let led = NoticeSent { leads, ..notice("leads") };
     drivers().send(&driver(Way::Command { argv }), &led).await.unwrap();
-    assert_eq!(
-        std::fs::read_to_string(&file).unwrap(),
-        "leads warm/global us-east-1 us-west-2 0.7\n"
-    );
+    let printed = std::fs::read_to_string(&file).unwrap();
+    assert_eq!(printed, "leads warm/global us-east-1 us-west-2 0.7\n");
 }

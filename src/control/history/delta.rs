@@ -128,37 +128,20 @@ impl DeltaBase {
     }
 
     fn encode_deltas(&mut self, records: &Records) -> Changes {
-        let ended = records.ended.clone();
-        for key in &ended {
+        for key in &records.ended {
             self.sessions.0.remove(key);
         }
-        let (regions, regions_differ) = self.regions.encode_deltas(&records.regions, |it| &it.name);
-        let (sessions, sessions_differ) =
-            self.sessions.encode_deltas(&records.sessions, |it| &it.key);
-        let (scopes, scopes_differ) = self.scopes.encode_deltas(&records.scopes, |it| &it.id);
-        let (promotions, promotions_differ) =
-            self.promotions.encode_deltas(&records.promotions, |it| &it.id);
-        let over = records.promotions.iter().filter(|promotion| !promotion.is_open());
-        over.for_each(|promotion| drop(self.promotions.0.remove(&promotion.id)));
-        let Records { index, clock, .. } = *records;
-        let cluster = records.cluster.clone();
-        Changes {
-            new: Records {
-                index,
-                whole: false,
-                clock,
-                cluster,
-                regions,
-                sessions,
-                ended,
-                scopes,
-                promotions,
-            },
-            regions: regions_differ,
-            sessions: sessions_differ,
-            scopes: scopes_differ,
-            promotions: promotions_differ,
-        }
+        let mut new = records.clone();
+        let changes = Changes {
+            regions: self.regions.extract_deltas(&mut new.regions, |it| &it.name),
+            sessions: self.sessions.extract_deltas(&mut new.sessions, |it| &it.key),
+            scopes: self.scopes.extract_deltas(&mut new.scopes, |it| &it.id),
+            promotions: self.promotions.extract_deltas(&mut new.promotions, |it| &it.id),
+            new,
+        };
+        let finished = records.promotions.iter().filter(|promotion| !promotion.is_open());
+        finished.for_each(|promotion| drop(self.promotions.0.remove(&promotion.id)));
+        changes
     }
 
     fn apply_deltas(&mut self, changes: Changes) -> Option<Records> {
@@ -189,25 +172,18 @@ impl<K: Ord + Clone> RecordBases<K> {
         }
     }
 
-    /// Splits records into new ones and deltas of known ones.
-    fn encode_deltas<T: Serialize + Clone>(
-        &mut self,
-        records: &[T],
-        key: fn(&T) -> &K,
-    ) -> (Vec<T>, Deltas<K>) {
-        let (mut new, mut differing) = (Vec::new(), BTreeMap::new());
-        for record in records {
+    /// Removes the records that have a base, and returns their deltas.
+    fn extract_deltas<T: Serialize>(&mut self, records: &mut Vec<T>, key: fn(&T) -> &K) -> Deltas<K> {
+        let mut deltas = BTreeMap::new();
+        records.retain(|record| {
             let key = key(record);
             let before = self.0.remove(key);
             self.update_base(key, record);
-            match before.zip(self.0.get(key)) {
-                Some((before, now)) => {
-                    differing.insert(key.clone(), difference::between(&before, now));
-                }
-                None => new.push(record.clone()),
-            }
-        }
-        (new, differing)
+            let Some((before, now)) = before.zip(self.0.get(key)) else { return true };
+            deltas.insert(key.clone(), difference::between(&before, now));
+            false
+        });
+        deltas
     }
 
     fn apply_deltas<T: DeserializeOwned>(&mut self, differing: Deltas<K>) -> Option<Vec<T>> {
@@ -231,8 +207,8 @@ fn is_delta_line(line: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::world::region_record;
     use cryptorun_core::model::report::RegionReport;
-    use cryptorun_core::types::time::LogTime;
 
     fn report(at: u64) -> HistoryLine {
         let report = RegionReport { wall: WallTime(at), ..RegionReport::default() };
@@ -240,19 +216,9 @@ mod tests {
         HistoryLine { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
     }
 
-    fn region(name: &str, at: u64) -> RegionRecord {
-        RegionRecord {
-            name: name.into(),
-            link: Default::default(),
-            report: RegionReport { wall: WallTime(at), ..RegionReport::default() },
-            reported_at: Some(LogTime(at)),
-            clock_wrong_at: None,
-            troubles: Default::default(),
-        }
-    }
 
     fn records(at: u64, whole: bool, regions: &[&str]) -> HistoryLine {
-        let regions = regions.iter().map(|name| region(name, at)).collect();
+        let regions = regions.iter().map(|name| region_record(name, at)).collect();
         let records = Records { index: at, whole, regions, ..Records::default() };
         HistoryLine { at: WallTime(at), what: LineBody::Records(Box::new(records)) }
     }

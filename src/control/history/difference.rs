@@ -49,6 +49,10 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
+    fn object_of(member: impl Strategy<Value = Value>) -> impl Strategy<Value = Value> {
+        prop::collection::btree_map("[a-d]", member, 0..4).prop_map(Value::from_iter)
+    }
+
     fn any_object() -> impl Strategy<Value = Value> {
         let leaf = prop_oneof![
             Just(Value::Null),
@@ -56,15 +60,10 @@ mod tests {
             (0..4_u64).prop_map(Value::from),
             "[ab]{0,2}".prop_map(Value::from),
         ];
-        let any = leaf.prop_recursive(4, 32, 4, |inner| {
-            prop_oneof![
-                prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from),
-                prop::collection::btree_map("[a-d]", inner, 0..4)
-                    .prop_map(|members| Value::Object(members.into_iter().collect())),
-            ]
-        });
-        prop::collection::btree_map("[a-d]", any, 0..4)
-            .prop_map(|members| Value::Object(members.into_iter().collect()))
+        object_of(leaf.prop_recursive(4, 32, 4, |inner| {
+            let array = prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from);
+            prop_oneof![array, object_of(inner)]
+        }))
     }
 
     proptest! {

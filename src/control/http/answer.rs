@@ -4,7 +4,7 @@ use super::HttpState;
 use super::extract::{peer_of, read_body};
 use super::json::Json;
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
@@ -36,7 +36,7 @@ impl Limiter {
         Self { per_second, by_identity: RateLimiter::hashmap(Quota::per_second(per_second)) }
     }
 
-    fn check(&self, identity: &Arc<SpiffeId>) -> Result<(), ApiError> {
+    fn check(&self, identity: &Arc<SpiffeId>) -> ApiResult<()> {
         let too_many = |_| ApiError::RateLimited { per_second: self.per_second.get() };
         self.by_identity.check_key(identity).map_err(too_many)
     }
@@ -56,15 +56,11 @@ struct AccessDenied(String);
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let problem = self.problem();
-        let status =
-            StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut response = (status, Json(&problem)).into_response();
-        let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        let mut response = problem_response(&problem);
         if matches!(problem.status, 429 | 503) {
-            headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        if matches!(self, Self::NotAllowed { .. } | Self::Forbidden { .. }) {
+        if matches!(self, Self::NotAllowed { .. } | Self::Forbidden(_)) {
             let text = format!("{}: {self}", self.kind());
             response.extensions_mut().insert(AccessDenied(text));
         }
@@ -116,14 +112,8 @@ pub(super) async fn with_request_limits(
     let mut response = match refused {
         Some(error) => error.into_response(),
         // The timeout covers only the response head, so it does not end streams.
-        None => match tokio::time::timeout(within, answer).await {
-            Ok(response) => response,
-            Err(_) => ApiError::OutcomeUnknown.into_response(),
-        },
+        None => tokio::time::timeout(within, answer).await.unwrap_or_else(|_| ApiError::OutcomeUnknown.into_response()),
     };
-    if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
-        response = ApiError::TooLarge { max: super::BODY_BYTES_MAX }.into_response();
-    }
     let denial = response.extensions_mut().remove::<AccessDenied>();
     if let (Some(AccessDenied(why)), Some(identity)) = (denial, identity) {
         // A certificate without a valid identity has no actor to audit.
@@ -169,15 +159,16 @@ pub(super) async fn no_route(request: Request) -> ApiError {
 }
 
 pub(super) async fn no_method(request: Request) -> Response {
-    let problem = Problem {
+    problem_response(&Problem {
         kind: format!("{}method_not_allowed", crate::problem::PROBLEM_BASE),
         title: "Method not allowed".to_owned(),
         status: 405,
         detail: format!("{} has no {}", request.uri().path(), request.method()),
         ..Problem::default()
-    };
-    let mut response = (StatusCode::METHOD_NOT_ALLOWED, Json(problem)).into_response();
-    let kind = HeaderValue::from_static("application/problem+json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
+    })
+}
+
+fn problem_response(problem: &Problem) -> Response {
+    let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    (status, [(header::CONTENT_TYPE, "application/problem+json")], Json(problem)).into_response()
 }

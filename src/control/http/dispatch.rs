@@ -5,12 +5,11 @@
 //! and produce the same responses and metrics. An unusually written URL goes through the router.
 
 use super::answer::with_request_limits;
-use super::extract::{QueryParams, Read, parse_body, read_body};
+use super::extract::{parse_body, parse_query, read_body};
 use super::reads::one_scope;
-use super::sessions::RenewQuery;
 use super::{HttpState, route};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use axum::Router;
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Uri, header};
@@ -23,8 +22,8 @@ use std::pin::pin;
 /// Sends each request on the admin API's port to the fast path or the router.
 #[derive(Clone)]
 pub struct Dispatcher {
-    web: HttpState,
-    router: Router,
+    pub(super) web: HttpState,
+    pub(crate) router: Router,
 }
 
 /// A request that takes the fast path.
@@ -51,15 +50,6 @@ impl<'a> FastRoute<'a> {
 }
 
 impl Dispatcher {
-    pub(super) fn new(web: HttpState, router: Router) -> Self {
-        Self { web, router }
-    }
-
-    /// Returns the router without the fast path.
-    pub fn into_router(self) -> Router {
-        self.router
-    }
-
     async fn fast(&self, request: Request<RequestBody>, from: Peer) -> Response {
         let (head, body) = request.into_parts();
         let identity = from.id.clone();
@@ -76,7 +66,7 @@ impl Dispatcher {
         head: &Parts,
         body: RequestBody,
         from: Peer,
-    ) -> Result<Response, ApiError> {
+    ) -> ApiResult<Response> {
         match FastRoute::of(&head.method, head.uri.path()) {
             Some(FastRoute::Renew { session }) => {
                 let route = const { route("post", "/v1/sessions/{id}/renew") };
@@ -86,10 +76,9 @@ impl Dispatcher {
             Some(FastRoute::Scope { tier, group }) => {
                 let route = const { route("get", "/v1/scopes/{tier}/{group}") };
                 let caller = self.web.admit(&from, route)?;
-                let Read(read) = Read::of(&head.uri)?;
-                one_scope(&self.web, &caller, tier, group, read).await
+                one_scope(&self.web, &caller, tier, group, parse_query(&head.uri)?).await
             }
-            None => Err(ApiError::not_found(head.uri.path().to_owned())),
+            None => Err(ApiError::not_found(head.uri.path())),
         }
     }
 
@@ -99,14 +88,12 @@ impl Dispatcher {
         session: &str,
         uri: &Uri,
         body: RequestBody,
-    ) -> Result<Response, ApiError> {
+    ) -> ApiResult<Response> {
         let body = read_body(body).await?;
         let session: SessionKey = session.parse().map_err(ApiError::bad_request)?;
-        let QueryParams(known) = QueryParams::<RenewQuery>::of(uri)?;
-        let request = parse_body(&body)?;
-        let answer = self.web.api.renew(caller, session, request, known.known()).await?;
-        let json = serde_json::to_vec(&answer);
-        let json = json.map_err(|error| ApiError::Internal { why: error.to_string() })?;
+        let (known, request) = (parse_query(uri)?, parse_body(&body)?);
+        let response = self.web.api.renew(caller, session, request, known).await?;
+        let json = serde_json::to_vec(&response).map_err(ApiError::internal)?;
         Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
     }
 }

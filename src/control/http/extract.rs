@@ -1,157 +1,114 @@
-//! Axum extractors for the caller, the idempotency key, read options, parameters and the body.
+//! Parses a request's caller, idempotency key, path, query and body.
 
 use super::{BODY_BYTES_MAX, HttpState};
-use crate::api::ReadQuery;
+use crate::api::{Api, ReadQuery};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
+use axum::extract::rejection::PathRejection;
 use axum::extract::{ConnectInfo, FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
 use axum::http::{Extensions, Uri};
+use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_core::wire::Consistency;
 use cryptorun_platform::net::Peer;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use std::fmt::Display;
 use std::str::FromStr;
+
+/// A request that has passed its route's permission check. Its methods parse the parts that a handler needs.
+pub(super) struct ApiCall {
+    pub api: Api,
+    pub caller: Caller,
+    head: Parts,
+    /// The path's only parameter, or an error if the route does not have exactly one.
+    parameter: Result<Path<String>, PathRejection>,
+    body: Bytes,
+}
+
+impl FromRequest<HttpState> for ApiCall {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, web: &HttpState) -> ApiResult<Self> {
+        let (mut head, body) = request.into_parts();
+        let unchecked = || ApiError::internal("the route has no authorization check");
+        let caller = head.extensions.remove::<Caller>().ok_or_else(unchecked)?;
+        let parameter = Path::from_request_parts(&mut head, web).await;
+        Ok(Self { api: web.api.clone(), caller, head, parameter, body: read_body(body).await? })
+    }
+}
+
+impl ApiCall {
+    /// Returns the optional `Idempotency-Key` header.
+    pub fn key(&self) -> ApiResult<Option<&str>> {
+        let key = self.head.headers.get("idempotency-key").map(|value| value.to_str()).transpose();
+        key.map_err(|_| ApiError::bad_request("Idempotency-Key is not printable text"))
+    }
+
+    /// Parses the path parameter as the id of a promotion, rule change or session.
+    pub fn id<T: FromStr<Err: Display>>(&self) -> ApiResult<T> {
+        self.parameter()?.parse().map_err(ApiError::bad_request)
+    }
+
+    /// Parses the path parameter as a review id or an audit sequence number.
+    pub fn number(&self) -> ApiResult<u64> {
+        let text = self.parameter()?;
+        text.parse().map_err(|_| ApiError::bad_request(format!("'{text}' is not a number")))
+    }
+
+    pub fn node_id(&self) -> ApiResult<u64> {
+        let text = self.parameter()?;
+        text.parse().map_err(|_| ApiError::bad_request(format!("'{text}' is not a node's number")))
+    }
+
+    pub fn query<T: DeserializeOwned>(&self) -> ApiResult<T> {
+        parse_query(&self.head.uri)
+    }
+
+    /// Parses the consistency options of a read.
+    pub fn read(&self) -> ApiResult<ReadQuery> {
+        self.query()
+    }
+
+    /// Parses the JSON body. Rejecting unknown fields is up to `T`.
+    pub fn body<T: DeserializeOwned>(&self) -> ApiResult<T> {
+        parse_body(&self.body)
+    }
+
+    fn parameter(&self) -> ApiResult<&str> {
+        self.parameter.as_ref().map(|text| text.as_str()).map_err(|error| ApiError::bad_request(error.body_text()))
+    }
+}
+
+/// The query parameters that name a scope.
+#[derive(Deserialize)]
+pub(super) struct ScopeQuery {
+    pub tier: Tier,
+    #[serde(default = "default_group")]
+    pub group: String,
+}
+
+fn default_group() -> String {
+    "global".to_owned()
+}
 
 /// Returns the connection's authenticated peer, which the listener stores in the request.
 pub(super) fn peer_of(extensions: &Extensions) -> Option<&Peer> {
     extensions.get::<ConnectInfo<Peer>>().map(|ConnectInfo(peer)| peer)
 }
 
-/// A caller that has passed the route's permission check.
-#[derive(Clone)]
-pub(super) struct Authorized(pub Caller);
-
-impl FromRequestParts<HttpState> for Authorized {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
-        let why = || "the route has no authorization check".to_owned();
-        parts.extensions.get::<Self>().cloned().ok_or_else(|| ApiError::Internal { why: why() })
-    }
-}
-
-/// The optional `Idempotency-Key` header.
-pub(super) struct IdempotencyKey(Option<String>);
-
-impl IdempotencyKey {
-    pub(super) fn as_deref(&self) -> Option<&str> {
-        self.0.as_deref()
-    }
-}
-
-impl FromRequestParts<HttpState> for IdempotencyKey {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
-        let Some(value) = parts.headers.get("idempotency-key") else { return Ok(Self(None)) };
-        let text = value.to_str();
-        text.map(|text| Self(Some(text.to_owned())))
-            .map_err(|_| ApiError::bad_request("Idempotency-Key is not printable text"))
-    }
-}
-
-/// The `consistency` and `wait_index` query parameters.
-pub(super) struct Read(pub ReadQuery);
-
-#[derive(Deserialize)]
-struct ReadParameters {
-    consistency: Option<Consistency>,
-    wait_index: Option<u64>,
-}
-
-impl Read {
-    pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
-        let QueryParams(given) = QueryParams::<ReadParameters>::of(uri)?;
-        Ok(Self(ReadQuery {
-            consistency: given.consistency.unwrap_or(Consistency::Linearizable),
-            wait_index: given.wait_index,
-        }))
-    }
-}
-
-impl FromRequestParts<HttpState> for Read {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
-        Self::of(&parts.uri)
-    }
-}
-
-/// The query string, deserialized into `T`.
-pub(super) struct QueryParams<T>(pub T);
-
-impl<T: DeserializeOwned> FromRequestParts<HttpState> for QueryParams<T> {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
-        Self::of(&parts.uri)
-    }
-}
-
-impl<T: DeserializeOwned> QueryParams<T> {
-    pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
-        match Query::<T>::try_from_uri(uri) {
-            Ok(Query(value)) => Ok(Self(value)),
-            Err(error) => Err(ApiError::bad_request(format!(
-                "the query cannot be read: {}",
-                error.body_text()
-            ))),
-        }
-    }
-}
-
-/// A path parameter, parsed with `FromStr`.
-pub(super) struct PathParam<T>(pub T);
-
-impl<T> FromRequestParts<HttpState> for PathParam<T>
-where
-    T: FromStr<Err = String> + Send,
-{
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, web: &HttpState) -> Result<Self, ApiError> {
-        let Path(text) = Path::<String>::from_request_parts(parts, web)
-            .await
-            .map_err(|error| ApiError::bad_request(error.body_text()))?;
-        text.parse().map(Self).map_err(ApiError::bad_request)
-    }
-}
-
-/// A numeric path parameter, such as a review id or an audit sequence number.
-pub(super) struct Number(pub u64);
-
-impl FromStr for Number {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        text.parse().map(Self).map_err(|_| format!("'{text}' is not a number"))
-    }
-}
-
-/// A JSON request body. Rejecting unknown fields is up to `T`.
-pub(super) struct Body<T>(pub T);
-
-impl<T: DeserializeOwned> FromRequest<HttpState> for Body<T> {
-    type Rejection = ApiError;
-
-    async fn from_request(request: Request, web: &HttpState) -> Result<Self, ApiError> {
-        let bytes = Bytes::from_request(request, web).await.map_err(|error| {
-            match error.status().as_u16() {
-                413 => ApiError::TooLarge { max: BODY_BYTES_MAX },
-                _ => ApiError::bad_request("the request body is incomplete"),
-            }
-        })?;
-        parse_body(&bytes).map(Self)
-    }
+pub(super) fn parse_query<T: DeserializeOwned>(uri: &Uri) -> ApiResult<T> {
+    Query::try_from_uri(uri).map(|Query(value)| value).map_err(|error| {
+        ApiError::bad_request(format!("the query cannot be read: {}", error.body_text()))
+    })
 }
 
 /// Reads a body up to the size limit. Responding before the client has finished sending could close the connection
 /// before the client sees the response.
-pub(super) async fn read_body<B>(body: B) -> Result<Bytes, ApiError>
+pub(super) async fn read_body<B>(body: B) -> ApiResult<Bytes>
 where
     B: HttpBody<Data = Bytes, Error: Into<BoxError>>,
 {
@@ -165,7 +122,7 @@ where
 }
 
 /// Deserializes a JSON request body.
-pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8]) -> ApiResult<T> {
     // A request without arguments may omit the body.
     let bytes = if bytes.is_empty() { b"{}" } else { bytes };
     serde_json::from_slice(bytes)
@@ -173,6 +130,6 @@ pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiErro
 }
 
 /// Parses an optional timestamp from a query parameter.
-pub(super) fn parse_optional_time(text: Option<&str>) -> Result<Option<WallTime>, String> {
-    text.map(WallTime::parse).transpose()
+pub(super) fn parse_optional_time(text: Option<String>) -> ApiResult<Option<WallTime>> {
+    text.as_deref().map(WallTime::parse).transpose().map_err(ApiError::bad_request)
 }

@@ -1,56 +1,32 @@
 //! HTTP handlers for simulations, incident exports and the refusal ledger.
 
-use super::HttpState;
-use super::extract::{Authorized, Body, QueryParams, parse_optional_time};
-use super::json::Json;
-use super::reads::global;
-use crate::problem::ApiError;
-use axum::extract::State;
-use cryptorun_core::model::scope::Tier;
+use super::extract::{ScopeQuery, parse_optional_time};
+use super::{ApiCall, Json, JsonResult};
+use crate::problem::{ApiError};
 use cryptorun_core::types::time::WallTime;
-use cryptorun_core::wire::{Incident, Refusals, Simulation, SimulationRequest};
+use cryptorun_core::wire::{Incident, Refusals, Simulation};
 use serde::Deserialize;
 
-type Answer<T> = Result<Json<T>, ApiError>;
-
-pub(super) async fn simulate(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    Body(body): Body<SimulationRequest>,
-) -> Answer<Simulation> {
-    web.api.simulate(&caller, &body).await.map(Json)
-}
-
+/// The `since` and `until` query parameters. `T` is an `Option` if they may be omitted.
 #[derive(Deserialize)]
-pub(super) struct IncidentQuery {
-    since: String,
-    until: String,
+struct WindowQuery<T> {
+    since: T,
+    until: T,
 }
 
-pub(super) async fn incident(
-    State(web): State<HttpState>,
-    QueryParams(params): QueryParams<IncidentQuery>,
-) -> Answer<Incident> {
-    let at = |text: &str| WallTime::parse(text).map_err(ApiError::bad_request);
-    let window = (at(&params.since)?, at(&params.until)?);
-    web.api.incident(window).await.map(Json)
+pub(super) async fn simulate(call: ApiCall) -> JsonResult<Simulation> {
+    call.api.simulate(&call.body()?).await.map(Json)
 }
 
-#[derive(Deserialize)]
-pub(super) struct RefusalsQuery {
-    tier: Tier,
-    #[serde(default = "global")]
-    group: String,
-    since: Option<String>,
-    until: Option<String>,
+pub(super) async fn incident(call: ApiCall) -> JsonResult<Incident> {
+    let WindowQuery::<String> { since, until } = call.query()?;
+    let parse = |text: &str| WallTime::parse(text).map_err(ApiError::bad_request);
+    call.api.incident((parse(&since)?, parse(&until)?)).await.map(Json)
 }
 
-pub(super) async fn refusals(
-    State(web): State<HttpState>,
-    QueryParams(params): QueryParams<RefusalsQuery>,
-) -> Answer<Refusals> {
-    let since = parse_optional_time(params.since.as_deref()).map_err(ApiError::bad_request)?;
-    let until = parse_optional_time(params.until.as_deref()).map_err(ApiError::bad_request)?;
-    let scope = (params.tier, params.group.as_str());
-    web.api.refusals(scope, (since, until)).await.map(Json)
+pub(super) async fn refusals(call: ApiCall) -> JsonResult<Refusals> {
+    let ScopeQuery { tier, group } = call.query()?;
+    let WindowQuery { since, until } = call.query()?;
+    let window = (parse_optional_time(since)?, parse_optional_time(until)?);
+    call.api.refusals((tier, &group), window).await.map(Json)
 }

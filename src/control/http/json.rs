@@ -1,10 +1,13 @@
 //! JSON responses that use `serde_json::to_vec`. Another writer type would compile every serializer a second time.
 
+use crate::problem::{ApiResult};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
 pub struct Json<T>(pub T);
+
+pub type JsonResult<T> = ApiResult<Json<T>>;
 
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {

@@ -6,21 +6,20 @@
 //!
 //! A node without a quorum would miss changes, so it ends its streams and opens none.
 
-use super::HttpState;
-use super::extract::QueryParams;
-use super::sessions::SSE_KEEP_ALIVE_INTERVAL;
+use super::sessions::event_stream;
+use super::{ApiCall, HttpState};
 use crate::api::Api;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use crate::watch::{LeaseWatch, WatchStart};
+use axum::extract::State;
 use axum::http::{StatusCode, header};
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{LeaseEvent, LeaseState};
 use cryptorun_platform::clock::BootTime;
 use futures_util::StreamExt;
 use serde::Deserialize;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,27 +31,24 @@ const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READER_BOUND: usize = 64;
 
 #[derive(Deserialize)]
-pub(super) struct WatchQuery {
+struct WatchQuery {
     watch_from: Option<u64>,
 }
 
 /// An event's name, index and leases. Validity is added when it is sent.
 type Queued = (&'static str, u64, Vec<LeaseState>);
 
-pub(super) async fn watch(
-    axum::extract::State(web): axum::extract::State<HttpState>,
-    QueryParams(params): QueryParams<WatchQuery>,
-) -> Result<Response, ApiError> {
-    let api = web.api.clone();
-    let opened = api.deps().platform.clock.boot();
+pub(super) async fn watch(State(web): State<HttpState>, call: ApiCall) -> ApiResult<Response> {
+    let (WatchQuery { watch_from }, api) = (call.query()?, web.api.clone());
+    let opened = api.boot_time();
     if api.partition().partition_mode {
-        return Err(ApiError::NotReady { why: "this node has no quorum".to_owned() });
+        return Err(ApiError::not_ready("this node has no quorum"));
     }
     refresh_clock(&api).await;
-    let (first, from) = match api.deps().leases.start(params.watch_from) {
+    let (first, from) = match api.deps().leases.start(watch_from) {
         WatchStart::Gone(index, state) => return gone(&data(&api, opened, index, state)),
         WatchStart::Fresh(index, state) => (Some(("state", index, state)), index),
-        WatchStart::Changes(_) => (None, params.watch_from.unwrap_or(0)),
+        WatchStart::Changes(_) => (None, watch_from.unwrap_or(0)),
     };
     let (tx, rx) = mpsc::channel(READER_BOUND);
     let task = async move {
@@ -64,18 +60,12 @@ pub(super) async fn watch(
     };
     web.api.deps().platform.spawn.spawn("lease watcher", Box::pin(task));
     let api = web.api.clone();
-    let events = futures_util::stream::iter(first)
-        .chain(ReceiverStream::new(rx))
-        .map(move |(name, index, leases)| {
-            let event = Event::default().event(name).id(index.to_string());
-            Ok::<_, Infallible>(
-                event.json_data(data(&api, opened, index, leases)).unwrap_or_default(),
-            )
-        })
-        .take_until(web.stop.clone().cancelled_owned());
-    Ok(Sse::new(events)
-        .keep_alive(KeepAlive::new().interval(SSE_KEEP_ALIVE_INTERVAL))
-        .into_response())
+    let queued = futures_util::stream::iter(first).chain(ReceiverStream::new(rx));
+    let events = queued.map(move |(name, index, leases)| {
+        let event = Event::default().event(name).id(index.to_string());
+        event.json_data(data(&api, opened, index, leases)).unwrap_or_default()
+    });
+    Ok(event_stream(&web, events))
 }
 
 /// Sends the changes after `from` until the reader is gone.
@@ -143,14 +133,14 @@ async fn refresh_clock(api: &Api) {
 }
 
 fn data(api: &Api, opened: BootTime, index: u64, leases: Vec<LeaseState>) -> LeaseEvent {
-    let now = api.deps().platform.clock.boot();
+    let now = api.boot_time();
     let valid = api.deps().leases.clock().valid_leases(api.log(), now);
     LeaseEvent { index, leases, valid, elapsed_ms: Millis::from(now - opened).0 }
 }
 
-fn gone(event: &LeaseEvent) -> Result<Response, ApiError> {
+fn gone(event: &LeaseEvent) -> ApiResult<Response> {
     let data =
-        serde_json::to_string(event).map_err(|e| ApiError::Internal { why: e.to_string() })?;
+        serde_json::to_string(event).map_err(ApiError::internal)?;
     let body = format!("event: state\nid: {}\ndata: {data}\n\n", event.index);
     Ok((StatusCode::GONE, [(header::CONTENT_TYPE, "text/event-stream")], body).into_response())
 }

@@ -1,11 +1,10 @@
 //! HTTP handlers for `GET` routes that read the state machine.
 
-use super::HttpState;
-use super::extract::{Authorized, QueryParams, Read};
-use super::json::Json;
+use super::extract::ScopeQuery;
+use super::{ApiCall, HttpState, Json, JsonResult};
 use crate::api::{ReadQuery, StatusInputs};
 use crate::caller::Caller;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::header;
@@ -16,34 +15,24 @@ use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Explanation, RegionStatus, ScopeStatus, Status, WhoAmI};
 use serde::Deserialize;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex};
 
-type Answer<T> = Result<Json<T>, ApiError>;
-
-pub(super) async fn status(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    Read(read): Read,
-) -> Answer<Status> {
-    web.api.status(&caller, read).await.map(Json)
+pub(super) async fn status(call: ApiCall) -> JsonResult<Status> {
+    call.api.status(&call.caller, call.read()?).await.map(Json)
 }
 
-pub(super) async fn scopes(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    Read(read): Read,
-) -> Answer<Vec<ScopeStatus>> {
-    web.api.scopes(&caller, read).await.map(Json)
+pub(super) async fn scopes(call: ApiCall) -> JsonResult<Vec<ScopeStatus>> {
+    call.api.scopes(&call.caller, call.read()?).await.map(Json)
 }
 
 pub(super) async fn scope(
     State(web): State<HttpState>,
-    Authorized(caller): Authorized,
     Path((tier, group)): Path<(String, String)>,
-    Read(read): Read,
-) -> Result<Response, ApiError> {
-    one_scope(&web, &caller, &tier, &group, read).await
+    call: ApiCall,
+) -> ApiResult<Response> {
+    one_scope(&web, &call.caller, &tier, &group, call.read()?).await
 }
 
 /// Responds with one scope's status. Shared by the router and the fast path.
@@ -53,7 +42,7 @@ pub(super) async fn one_scope(
     tier: &str,
     group: &str,
     read: ReadQuery,
-) -> Result<Response, ApiError> {
+) -> ApiResult<Response> {
     let tier: Tier = tier.parse().map_err(ApiError::bad_request)?;
     let show = |inputs, status: &dyn Fn() -> ScopeStatus| web.scope_cache.json(inputs, status);
     let json = web.api.with_scope_status(caller, tier, group, read, show).await??;
@@ -79,8 +68,8 @@ impl ScopeCache {
         &self,
         inputs: StatusInputs,
         status: &dyn Fn() -> ScopeStatus,
-    ) -> Result<Bytes, ApiError> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    ) -> ApiResult<Bytes> {
+        let mut kept = lock(&self.0);
         if kept.at != inputs.moment || kept.texts.len() >= CACHED_RESPONSES_MAX {
             kept.at = inputs.moment;
             kept.texts.clear();
@@ -89,77 +78,46 @@ impl ScopeCache {
             return Ok(text.clone());
         }
         let text = serde_json::to_vec(&status());
-        let text = Bytes::from(text.map_err(|e| ApiError::Internal { why: e.to_string() })?);
+        let text = Bytes::from(text.map_err(ApiError::internal)?);
         kept.texts.insert(inputs.scope_and_user, text.clone());
         Ok(text)
     }
 }
 
-pub(super) async fn regions(
-    State(web): State<HttpState>,
-    Read(read): Read,
-) -> Answer<Vec<RegionStatus>> {
-    web.api.regions(read).await.map(Json)
+pub(super) async fn regions(call: ApiCall) -> JsonResult<Vec<RegionStatus>> {
+    call.api.regions(call.read()?).await.map(Json)
 }
 
-pub(super) async fn request(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    Path(key): Path<String>,
-    Read(read): Read,
-) -> Answer<Request> {
-    web.api.request(&caller, &key, read).await.map(Json)
+pub(super) async fn request(Path(key): Path<String>, call: ApiCall) -> JsonResult<Request> {
+    call.api.request(&call.caller, &key, call.read()?).await.map(Json)
 }
 
 #[derive(Deserialize)]
-pub(super) struct ExplainQuery {
-    tier: Tier,
-    #[serde(default = "global")]
-    group: String,
+struct ExplainQuery {
     target: String,
 }
 
-pub(super) fn global() -> String {
-    "global".to_owned()
-}
-
-pub(super) async fn explain(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    QueryParams(params): QueryParams<ExplainQuery>,
-    Read(read): Read,
-) -> Answer<Explanation> {
-    let scope = (params.tier, params.group.as_str());
-    web.api.explain(&caller, scope, &params.target, read).await.map(Json)
+pub(super) async fn explain(call: ApiCall) -> JsonResult<Explanation> {
+    let (ScopeQuery { tier, group }, ExplainQuery { target }) = (call.query()?, call.query()?);
+    call.api.explain(&call.caller, (tier, &group), &target, call.read()?).await.map(Json)
 }
 
 #[derive(Deserialize)]
-pub(super) struct JournalQuery {
+struct JournalQuery {
     scope: String,
     region: Option<String>,
 }
 
-/// Redirects to the worker that has the journal, or returns an error.
-pub(super) async fn journal(
-    State(web): State<HttpState>,
-    QueryParams(params): QueryParams<JournalQuery>,
-) -> ApiError {
-    let scope: ScopeId = match params.scope.parse() {
-        Ok(scope) => scope,
-        Err(why) => return ApiError::bad_request(why),
-    };
-    let at = (scope.tier, scope.group.as_str());
-    match web.api.journal(at, params.region.as_deref()).await {
-        Ok(never) => match never {},
-        Err(error) => error,
-    }
+/// Redirects to the worker that has the journal.
+pub(super) async fn journal(call: ApiCall) -> ApiResult<Response> {
+    let JournalQuery { scope, region } = call.query()?;
+    let scope: ScopeId = scope.parse().map_err(ApiError::bad_request)?;
+    let (at, path) = call.api.journal_address(&scope, region.as_deref())?;
+    Err(ApiError::Moved { at, path })
 }
 
-pub(super) async fn whoami(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-) -> Answer<WhoAmI> {
-    web.api.whoami(&caller).await.map(Json)
+pub(super) async fn whoami(call: ApiCall) -> Json<WhoAmI> {
+    Json(call.api.whoami(&call.caller))
 }
 
 pub(super) async fn openapi() -> Response {

@@ -1,53 +1,28 @@
 //! HTTP handlers for reviewing and merging diverged writes.
 
-use super::HttpState;
-use super::extract::{Authorized, Body, IdempotencyKey, Number, PathParam, Read};
-use super::json::Json;
-use crate::problem::ApiError;
-use axum::extract::State;
+use super::{ApiCall, Json, JsonResult};
 use cryptorun_core::model::reconcile::Reconciliation;
 use cryptorun_core::model::record::Review;
-use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
+use cryptorun_core::wire::{Accepted, ReasonRequest};
 
-pub(super) async fn list(
-    State(web): State<HttpState>,
-    Read(read): Read,
-) -> Result<Json<Vec<Review>>, ApiError> {
-    web.api.reviews(read).await.map(Json)
+pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<Review>> {
+    call.api.reviews(call.read()?).await.map(Json)
 }
 
-pub(super) async fn decide(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    key: IdempotencyKey,
-    PathParam(Number(id)): PathParam<Number>,
-    Body(body): Body<ReasonRequest>,
-) -> Result<Json<Accepted>, ApiError> {
-    web.api.decide_review(&caller, key.as_deref(), id, body).await.map(Json)
+pub(super) async fn decide(call: ApiCall) -> JsonResult<Accepted> {
+    let (key, id, request) = (call.key()?, call.number()?, call.body()?);
+    call.api.decide_review(&call.caller, key, id, request).await.map(Json)
 }
 
-pub(super) async fn claim(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    key: IdempotencyKey,
-    PathParam(Number(id)): PathParam<Number>,
-    Body(_): Body<ReasonRequest>,
-) -> Result<Json<Accepted>, ApiError> {
-    web.api.claim_review(&caller, key.as_deref(), id).await.map(Json)
+pub(super) async fn claim(call: ApiCall) -> JsonResult<Accepted> {
+    let (key, id, _) = (call.key()?, call.number()?, call.body::<ReasonRequest>()?);
+    call.api.claim_review(&call.caller, key, id).await.map(Json)
 }
 
-pub(super) async fn reconciliations(
-    State(web): State<HttpState>,
-    Read(read): Read,
-) -> Result<Json<Vec<Reconciliation>>, ApiError> {
-    web.api.reconciliations(read).await.map(Json)
+pub(super) async fn reconciliations(call: ApiCall) -> JsonResult<Vec<Reconciliation>> {
+    call.api.reconciliations(call.read()?).await.map(Json)
 }
 
-pub(super) async fn reconcile(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    key: IdempotencyKey,
-    Body(request): Body<ReconcileRequest>,
-) -> Result<Json<Accepted>, ApiError> {
-    web.api.reconcile(&caller, key.as_deref(), request).await.map(Json)
+pub(super) async fn reconcile(call: ApiCall) -> JsonResult<Accepted> {
+    call.api.reconcile(&call.caller, call.key()?, call.body()?).await.map(Json)
 }

@@ -4,20 +4,19 @@
 //! route has a permission. [`HttpState::admit`] checks it before the handler runs. Operations then check the caller's
 //! role for the specific scope and region.
 
-use super::extract::{Authorized, peer_of};
+use super::extract::peer_of;
 use super::{
     HttpState, audit, cluster, history, leases, notify, promotions, reads, regions, reviews, rules,
     sessions,
 };
-use crate::api::check;
+use crate::authz::check_route;
 use crate::caller::{Caller, Permission};
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post};
-use cryptorun_core::machine::Machine;
 use cryptorun_core::model::users::Role;
 use cryptorun_platform::net::Peer;
 
@@ -101,9 +100,9 @@ routes! {
     "Hand a lease over during a switchover"
     post "/v1/sessions/{id}/handover" SESSION_OWNER => sessions::handover;
     "Record the result of a trade comparison between regions"
-    post "/v1/sessions/{id}/comparisons" WORKER => sessions::compared;
+    post "/v1/sessions/{id}/comparisons" WORKER => sessions::record_comparison;
     "Audit a destructive request before a worker carries it out"
-    post "/v1/sessions/{id}/acts" WORKER => sessions::act;
+    post "/v1/sessions/{id}/acts" WORKER => sessions::audit_data_act;
     "End a session and release its leases"
     delete "/v1/sessions/{id}" SESSION_OWNER => sessions::end;
     "Stream a session's directives"
@@ -219,9 +218,9 @@ routes! {
 /// Builds the router from [`ROUTES`].
 pub(super) fn router(web: &HttpState) -> Router<HttpState> {
     ROUTES.iter().fold(Router::new(), |router, route| {
-        let access_denials =
+        let authorize =
             middleware::from_fn_with_state((web.clone(), route), authorize_request);
-        router.route(route.path, (route.handler)().route_layer(access_denials))
+        router.route(route.path, (route.handler)().route_layer(authorize))
     })
 }
 
@@ -229,40 +228,26 @@ async fn authorize_request(
     State((web, route)): State<(HttpState, &'static Route)>,
     mut request: Request,
     next: Next,
-) -> Result<Response, ApiError> {
+) -> ApiResult<Response> {
     let peer = peer_of(request.extensions())
         .ok_or_else(|| ApiError::forbidden("this connection carries no identity"))?;
-    let who = Authorized(web.admit(peer, route)?);
-    request.extensions_mut().insert(who);
+    let caller = web.admit(peer, route)?;
+    request.extensions_mut().insert(caller);
     Ok(next.run(request).await)
 }
 
 impl HttpState {
     /// Checks that the peer may call `route`, and returns it as a caller. Every API request passes this check.
-    pub(super) fn admit(&self, peer: &Peer, route: &Route) -> Result<Caller, ApiError> {
+    pub(super) fn admit(&self, peer: &Peer, route: &Route) -> ApiResult<Caller> {
         let caller = Caller::new(peer.id.clone(), peer.serial.clone())?;
         if route.at_leader {
             self.api.require_leader()?;
         }
-        check(&self.api, &caller, route.need)?;
-        if let (Permission::Role(role), true) = (route.need, route.everywhere) {
-            self.api.read_machine(|machine, _| require_role_everywhere(machine, &caller, role))?;
-        }
+        self.api.read_machine(|machine, _| check_route(machine, &caller.actor, route))?;
         Ok(caller)
     }
 }
 
-/// Checks that the caller has `role` for every tier and region.
-pub(crate) fn require_role_everywhere(
-    machine: &Machine,
-    caller: &Caller,
-    role: Role,
-) -> Result<(), ApiError> {
-    match caller.person(machine).is_some_and(|line| line.has_global_role(role)) {
-        true => Ok(()),
-        false => Err(ApiError::not_allowed(&caller.actor, role)),
-    }
-}
 
 /// Looks up a route. Panics if it is not in the table, which is a compile error in a `const` context.
 pub(crate) const fn route(method: &str, path: &str) -> &'static Route {

@@ -1,125 +1,65 @@
 //! HTTP handlers for sessions. Each streamed `directives` event is a full list that replaces the previous one.
 
-use super::HttpState;
-use super::extract::{Authorized, Body, IdempotencyKey, PathParam, QueryParams, Read};
-use super::json::Json;
+use super::{ApiCall, HttpState, Json, JsonResult};
 use crate::api::KnownVersions;
-use crate::problem::ApiError;
+use crate::problem::{ApiResult};
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use cryptorun_core::model::data_act::DataAct;
-use cryptorun_core::model::session::SessionKey;
-use cryptorun_core::model::trade_comparison::ComparedTrades;
-use cryptorun_core::wire::{
-    Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
-    SessionOpened, SessionStatus,
-};
+use axum::response::{IntoResponse, Response};
+use cryptorun_core::wire::{Accepted, RenewAnswer, SessionOpened, SessionStatus};
 use futures_util::{Stream, StreamExt};
-use serde::Deserialize;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Stops proxies and clients from treating an idle stream as dead.
-pub(super) const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-type Answer<T> = Result<Json<T>, ApiError>;
-
-pub(super) async fn list(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    Read(read): Read,
-) -> Answer<Vec<SessionStatus>> {
-    web.api.sessions(&caller, read).await.map(Json)
+pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<SessionStatus>> {
+    call.api.sessions(call.read()?).await.map(Json)
 }
 
-pub(super) async fn open(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    Body(body): Body<OpenSessionRequest>,
-) -> Answer<SessionOpened> {
-    web.api.open_session(&caller, body).await.map(Json)
+pub(super) async fn open(call: ApiCall) -> JsonResult<SessionOpened> {
+    call.api.open_session(&call.caller, call.body()?).await.map(Json)
 }
 
-pub(super) async fn renew(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    PathParam(session): PathParam<SessionKey>,
-    QueryParams(params): QueryParams<RenewQuery>,
-    Body(body): Body<RenewRequest>,
-) -> Answer<RenewAnswer> {
-    web.api.renew(&caller, session, body, params.known()).await.map(Json)
+pub(super) async fn renew(call: ApiCall) -> JsonResult<RenewAnswer> {
+    let (session, known) = (call.id()?, call.query::<KnownVersions>()?);
+    call.api.renew(&call.caller, session, call.body()?, known).await.map(Json)
 }
 
-#[derive(Deserialize)]
-pub(super) struct RenewQuery {
-    /// The log index of the directives that the worker has.
-    directed: Option<u64>,
-    /// The version of the user table that the worker has.
-    people: Option<u64>,
+pub(super) async fn release(call: ApiCall) -> JsonResult<Accepted> {
+    call.api.release(&call.caller, call.id()?, call.body()?).await.map(Json)
 }
 
-impl RenewQuery {
-    pub(super) fn known(&self) -> KnownVersions {
-        KnownVersions { directives_index: self.directed, users_version: self.people }
-    }
+pub(super) async fn handover(call: ApiCall) -> JsonResult<Accepted> {
+    call.api.handover(&call.caller, call.id()?, call.body()?).await.map(Json)
 }
 
-pub(super) async fn release(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    PathParam(session): PathParam<SessionKey>,
-    Body(body): Body<ReleaseRequest>,
-) -> Answer<Accepted> {
-    web.api.release(&caller, session, body).await.map(Json)
+pub(super) async fn record_comparison(call: ApiCall) -> JsonResult<Accepted> {
+    let (key, session, comparison) = (call.key()?, call.id()?, call.body()?);
+    call.api.compared_trades(&call.caller, key, session, comparison).await.map(Json)
 }
 
-pub(super) async fn handover(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    PathParam(session): PathParam<SessionKey>,
-    Body(body): Body<HandoverRequest>,
-) -> Answer<Accepted> {
-    web.api.handover(&caller, session, body).await.map(Json)
+pub(super) async fn audit_data_act(call: ApiCall) -> JsonResult<Accepted> {
+    call.api.audit_data_act(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
 }
 
-pub(super) async fn compared(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    key: IdempotencyKey,
-    PathParam(session): PathParam<SessionKey>,
-    Body(found): Body<ComparedTrades>,
-) -> Answer<Accepted> {
-    web.api.compared_trades(&caller, key.as_deref(), session, found).await.map(Json)
+pub(super) async fn end(call: ApiCall) -> JsonResult<Accepted> {
+    call.api.end_session(&call.caller, call.id()?).await.map(Json)
 }
 
-pub(super) async fn act(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    key: IdempotencyKey,
-    PathParam(session): PathParam<SessionKey>,
-    Body(act): Body<DataAct>,
-) -> Answer<Accepted> {
-    web.api.audit_data_act(&caller, key.as_deref(), session, act).await.map(Json)
+pub(super) async fn directives(State(web): State<HttpState>, call: ApiCall) -> ApiResult<Response> {
+    let events = ReceiverStream::new(call.api.directives(&call.caller, call.id()?)?)
+        .filter_map(|set| async move { Event::default().event("directives").json_data(set).ok() });
+    Ok(event_stream(&web, events))
 }
 
-pub(super) async fn end(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    PathParam(session): PathParam<SessionKey>,
-) -> Answer<Accepted> {
-    web.api.end_session(&caller, session).await.map(Json)
-}
-
-pub(super) async fn directives(
-    State(web): State<HttpState>,
-    Authorized(caller): Authorized,
-    PathParam(session): PathParam<SessionKey>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
-    let sets = web.api.directives(&caller, session)?;
-    let events = ReceiverStream::new(sets)
-        .filter_map(|set| async move { Event::default().event("directives").json_data(set).ok() })
-        .map(Ok)
-        .take_until(web.stop.clone().cancelled_owned());
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(SSE_KEEP_ALIVE_INTERVAL)))
+/// Responds with server-sent events until the stream ends or the node shuts down.
+pub(super) fn event_stream(
+    web: &HttpState,
+    events: impl Stream<Item = Event> + Send + 'static,
+) -> Response {
+    let events = events.map(Ok::<_, Infallible>).take_until(web.stop.clone().cancelled_owned());
+    Sse::new(events).keep_alive(KeepAlive::new().interval(SSE_KEEP_ALIVE_INTERVAL)).into_response()
 }

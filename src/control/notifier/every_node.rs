@@ -65,9 +65,8 @@ pub(crate) async fn deliver_everywhere(
             None => None,
         };
         let result = match reply {
-            Some(PeerReply::Delivered { failed }) => {
-                failed.map_or(NodeResult::Delivered, NodeResult::Failed)
-            }
+            Some(PeerReply::Delivered { failed: None }) => NodeResult::Delivered,
+            Some(PeerReply::Delivered { failed: Some(why) }) => NodeResult::Failed(why),
             _ => NodeResult::Unavailable,
         };
         (member.at.region, result)
@@ -76,7 +75,7 @@ pub(crate) async fn deliver_everywhere(
     let (own, others) = tokio::join!(deliver_here(api, driver, notice), join_all(others.map(ask)));
     let own =
         own.map_or_else(|why| NodeResult::Failed(why.to_string()), |()| NodeResult::Delivered);
-    [(api.deps().region.clone(), own)].into_iter().chain(others).collect()
+    [(api.region().clone(), own)].into_iter().chain(others).collect()
 }
 
 /// Describes the failures, naming the regions unless all have the same. `unavailable` is the cause for a node that
@@ -95,11 +94,6 @@ pub(crate) fn failures(
     if failed.len() == results.len() && failed.iter().all(|(_, why)| *why == first) {
         return Some(first.to_owned());
     }
-    Some(
-        failed
-            .iter()
-            .map(|(region, why)| format!("{region}: {why}"))
-            .collect::<Vec<_>>()
-            .join("; "),
-    )
+    let lines: Vec<_> = failed.iter().map(|(region, why)| format!("{region}: {why}")).collect();
+    Some(lines.join("; "))
 }

@@ -2,8 +2,7 @@
 
 use crate::api::Api;
 use crate::log::Proposal;
-use cryptorun_core::controller::incident::open_incident_commands;
-use cryptorun_core::controller::incident::{LocalView, incidents};
+use cryptorun_core::controller::incident::{LocalView, incidents, open_incident_commands};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::diagnose;
 use cryptorun_core::model::command::Command;
@@ -11,7 +10,6 @@ use cryptorun_core::model::incident::CloseIncident;
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::name::Name;
-use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,13 +31,12 @@ pub(super) struct IncidentTracker {
 impl IncidentTracker {
     /// Brings the records up to date. A failed proposal is repeated by the next call.
     pub async fn update(&mut self, api: &Api) {
-        let (local, now) = (api.local_view(), api.deps().platform.clock.boot());
+        let (local, now) = (api.local_view(), api.boot_time());
         let (mut commands, gone) = api.read_machine(|machine, _| {
             let found = incidents(machine, &diagnose(machine), &local);
             let pages = |subject: &Name| {
-                found
-                    .iter()
-                    .any(|it| it.severity == Severity::Page && it.subject == subject.as_str())
+                let mut paging = found.iter().filter(|it| it.severity == Severity::Page);
+                paging.any(|it| it.subject == subject.as_str())
             };
             let open = machine.incidents().iter().filter(|(_, record)| record.ended.is_none());
             let gone: Vec<Name> =
@@ -50,15 +47,11 @@ impl IncidentTracker {
         for subject in gone {
             let ago = now - *self.gone_since.entry(subject.clone()).or_insert(now);
             if ago >= ENDS_AFTER {
-                commands.push(Command::CloseIncident(CloseIncident {
-                    subject,
-                    ago: Millis::from(ago),
-                }));
+                commands.push(Command::CloseIncident(CloseIncident { subject, ago: ago.into() }));
             }
         }
         for command in commands {
-            let proposal = Proposal { actor: Actor::Controller, via: None, request: None, command };
-            if let Err(error) = api.log().propose(proposal).await {
+            if let Err(error) = api.log().propose(Proposal::new(Actor::Controller, command)).await {
                 tracing::warn!(%error, "cannot record an incident");
             }
         }

@@ -106,7 +106,7 @@ async fn repeat_alerts(api: &Api) {
         let drivers = read_machine(api.log(), |machine, _| drivers_needing_reminders(machine));
         reminders.retain(|name, _| drivers.contains_key(name));
         for (name, (driver, firing)) in drivers {
-            let now = api.deps().platform.clock.boot();
+            let now = api.boot_time();
             let reminders = reminders.entry(name.clone()).or_default();
             let changed = reminders.update(firing, now);
             if !changed && now < reminders.repeat_at {

@@ -2,7 +2,7 @@
 
 use super::messages::{PeerReply, PeerRequest, Propose, decode, encode};
 use crate::log::{CallError, Committed, Proposal, ReplicatedLog};
-use crate::problem::ApiError;
+use crate::problem::{ApiError, ApiResult};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -15,8 +15,9 @@ pub async fn propose(
     leader: u64,
     proposal: Proposal,
     use_log_encoding: bool,
-) -> Result<Committed, ApiError> {
-    let propose = Propose::from(proposal);
+) -> ApiResult<Committed> {
+    let Proposal { actor, request, command, .. } = proposal;
+    let propose = Propose { actor, request, command };
     let body = match use_log_encoding {
         true => propose.encode()?,
         false => encode(&PeerRequest::Propose(Box::new(propose)))?,
@@ -30,7 +31,7 @@ pub async fn ask(
     to: u64,
     message: &PeerRequest,
     ttl: Duration,
-) -> Result<PeerReply, ApiError> {
+) -> ApiResult<PeerReply> {
     send(log, to, encode(message)?, ttl).await
 }
 
@@ -50,7 +51,7 @@ async fn send(
     to: u64,
     body: Bytes,
     ttl: Duration,
-) -> Result<PeerReply, ApiError> {
+) -> ApiResult<PeerReply> {
     match log.forward(to, body, ttl).await {
         Ok(reply) => decode(&reply).map_err(|_| ApiError::OutcomeUnknown),
         Err(CallError::Unreachable) => Err(ApiError::NoLeader),

@@ -4,8 +4,8 @@
 //! its command is encoded as in the log, because older programs use source names in JSON.
 
 use crate::history::OwnReport;
-use crate::log::{Committed, MemberView, Proposal, ProposeError};
-use crate::problem::ApiError;
+use crate::log::{Committed, ProposeError};
+use crate::problem::{ApiError, ApiResult};
 use bytes::Bytes;
 use cryptorun_core::model::command::{Command, CommandResult, codec};
 use cryptorun_core::model::config::ClusterId;
@@ -84,7 +84,6 @@ pub enum PeerReply {
     },
     /// The reports were recorded.
     Kept,
-    /// The node's identity.
     Hello(Hello),
     /// The node's status.
     Standing {
@@ -163,21 +162,11 @@ pub struct Hello {
     pub versions: Versions,
 }
 
-impl From<Proposal> for Propose {
-    fn from(Proposal { actor, via: _, request, command }: Proposal) -> Self {
-        Self { actor, request, command }
-    }
-}
 
-impl MemberProgress {
-    pub(super) fn of(member: &MemberView) -> Self {
-        Self { node: member.node, matched: member.matched, answered: member.answered }
-    }
-}
 
 impl PeerReply {
     /// Converts the reply to a forwarded proposal into its result.
-    pub fn committed(self) -> Result<Committed, ApiError> {
+    pub fn committed(self) -> ApiResult<Committed> {
         match self {
             Self::Committed { index, stamp, answer } => Ok(Committed { index, stamp, answer }),
             Self::Failed(failed) => Err(match failed {
@@ -185,7 +174,7 @@ impl PeerReply {
                     ApiError::NotLeader { node: leader, api: None }
                 }
                 ForwardError::NoLeader => ApiError::NoLeader,
-                ForwardError::NoSpace { why } => ApiError::NoSpace { why },
+                ForwardError::NoSpace { why } => ApiError::NoSpace(why),
                 ForwardError::Overloaded => ApiError::Overloaded,
                 ForwardError::TooLarge { why } => ApiError::bad_request(why),
                 ForwardError::OutcomeUnknown => ApiError::OutcomeUnknown,
@@ -193,14 +182,7 @@ impl PeerReply {
                 ForwardError::Stopped => ApiError::NoLeader,
                 ForwardError::Refused { why } => ApiError::forbidden(why),
             }),
-            Self::Delivered { .. }
-            | Self::Pong { .. }
-            | Self::Kept
-            | Self::LogTime(_)
-            | Self::Hello(_)
-            | Self::Standing { .. }
-            | Self::Credentials(_)
-            | Self::Members(_) => Err(ApiError::OutcomeUnknown),
+            _ => Err(ApiError::OutcomeUnknown),
         }
     }
 }
@@ -226,32 +208,43 @@ struct Head<'a> {
     request: Cow<'a, Option<RequestKey>>,
 }
 
+/// The reason why a message from another node cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MessageError {
+    #[error("an empty message")]
+    Empty,
+    #[error("message version {0} is not known here")]
+    UnknownVersion(u8),
+    #[error("a truncated proposal")]
+    Truncated,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Command(Box<dyn std::error::Error + Send + Sync>),
+}
+
 impl Propose {
-    pub(crate) fn encode(&self) -> Result<Bytes, ApiError> {
-        let unwritten =
-            |why: String| ApiError::Internal { why: format!("cannot encode a message: {why}") };
-        let head =
-            Head { actor: Cow::Borrowed(&self.actor), request: Cow::Borrowed(&self.request) };
-        let head = serde_json::to_vec(&head).map_err(|e| unwritten(e.to_string()))?;
-        let command = codec::encode(&self.command).map_err(|e| unwritten(e.to_string()))?;
-        let length = u32::try_from(head.len()).map_err(|e| unwritten(e.to_string()))?;
+    pub(crate) fn encode(&self) -> ApiResult<Bytes> {
+        let head = Head { actor: Cow::Borrowed(&self.actor), request: Cow::Borrowed(&self.request) };
+        let head = serde_json::to_vec(&head).map_err(encode_error)?;
+        let command = codec::encode(&self.command).map_err(encode_error)?;
+        let length = u32::try_from(head.len()).map_err(encode_error)?;
         Ok([&[PROPOSAL_VERSION], &length.to_le_bytes()[..], &head, &command].concat().into())
     }
 
     /// Decodes the bytes after the version byte.
-    fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let short = || "a truncated proposal".to_owned();
-        let (length, rest) = bytes.split_first_chunk().ok_or_else(short)?;
+    fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
+        let (length, rest) = bytes.split_first_chunk().ok_or(MessageError::Truncated)?;
         let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
-        let (head, command) = rest.split_at_checked(length).ok_or_else(short)?;
-        let head: Head<'_> = serde_json::from_slice(head).map_err(|e| e.to_string())?;
-        let command = codec::decode(command).map_err(|e| e.to_string())?;
+        let (head, command) = rest.split_at_checked(length).ok_or(MessageError::Truncated)?;
+        let head: Head<'_> = serde_json::from_slice(head)?;
+        let command = codec::decode(command).map_err(|error| MessageError::Command(error.into()))?;
         Ok(Self { actor: head.actor.into_owned(), request: head.request.into_owned(), command })
     }
 }
 
 impl PeerRequest {
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         match bytes.split_first() {
             Some((&PROPOSAL_VERSION, proposal)) => {
                 Propose::decode(proposal).map(|it| Self::Propose(Box::new(it)))
@@ -261,17 +254,21 @@ impl PeerRequest {
     }
 }
 
-pub(super) fn encode<T: Serialize>(message: &T) -> Result<Bytes, ApiError> {
+pub(super) fn encode<T: Serialize>(message: &T) -> ApiResult<Bytes> {
     let mut bytes = vec![VERSION];
     serde_json::to_writer(&mut bytes, message)
-        .map_err(|e| ApiError::Internal { why: format!("cannot encode a message: {e}") })?;
+        .map_err(encode_error)?;
     Ok(bytes.into())
 }
 
-pub(super) fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, String> {
+fn encode_error(error: impl std::fmt::Display) -> ApiError {
+    ApiError::internal(format!("cannot encode a message: {error}"))
+}
+
+pub(super) fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, MessageError> {
     match bytes.split_first() {
-        Some((&VERSION, json)) => serde_json::from_slice(json).map_err(|e| e.to_string()),
-        Some((version, _)) => Err(format!("message version {version} is not known here")),
-        None => Err("an empty message".to_owned()),
+        Some((&VERSION, json)) => Ok(serde_json::from_slice(json)?),
+        Some((version, _)) => Err(MessageError::UnknownVersion(*version)),
+        None => Err(MessageError::Empty),
     }
 }

@@ -4,7 +4,7 @@ use super::messages::{ForwardError, MemberProgress, PeerReply, PeerRequest, Prop
 use crate::api::Api;
 use crate::authz::{authorize, is_forwardable};
 use crate::history::{HistoryLine, LineBody, OwnReport};
-use crate::log::{Committed, ForwardHandler, Proposal};
+use crate::log::{Committed, ForwardHandler, MemberView, Proposal};
 use crate::notifier::every_node::deliver_here;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -41,11 +41,15 @@ impl ForwardHandler for PeerHandler {
     async fn handle(&self, from: u64, body: Bytes) -> Bytes {
         let reply = match PeerRequest::decode(&body) {
             Ok(message) => self.respond(from, message).await,
-            Err(why) => PeerReply::Failed(ForwardError::Refused { why }),
+            Err(error) => refusal(error.to_string()),
         };
         // If encoding fails, the sender gets an empty reply and treats the outcome as unknown.
         encode(&reply).unwrap_or_default()
     }
+}
+
+fn refusal(why: String) -> PeerReply {
+    PeerReply::Failed(ForwardError::Refused { why })
 }
 
 impl PeerHandler {
@@ -54,8 +58,7 @@ impl PeerHandler {
         let region =
             self.0.read_machine(|machine, _| machine.cluster()?.config.region_of(from).cloned());
         if reports.iter().any(|report| Some(&report.region) != region.as_ref()) {
-            let why = format!("node {from} may report only for its own region");
-            return PeerReply::Failed(ForwardError::Refused { why });
+            return refusal(format!("node {from} may report only for its own region"));
         }
         let at = self.0.cluster_time();
         for report in reports {
@@ -82,30 +85,28 @@ impl PeerHandler {
             PeerRequest::LogTime => PeerReply::LogTime(parts.log.log_time()),
             PeerRequest::Hello => PeerReply::Hello(self.0.hello()),
             PeerRequest::Standing { hash_at } => PeerReply::Standing {
-                standing: Box::new(self.0.local_status()),
+                standing: Box::new(self.0.node_status()),
                 hash: hash_at.and_then(|index| parts.log.state_hash_at(index)),
             },
             PeerRequest::Credentials => {
                 PeerReply::Credentials(self.0.own_credentials().map(Box::new))
             }
             PeerRequest::Deliver { .. } if parts.log.leadership().borrow().leader != Some(from) => {
-                PeerReply::Failed(ForwardError::Refused {
-                    why: format!("node {from} is not the leader"),
-                })
+                refusal(format!("node {from} is not the leader"))
             }
             PeerRequest::Deliver { driver, notice } => {
                 let failed = deliver_here(&self.0, &driver, &notice).await.err();
                 PeerReply::Delivered { failed: failed.map(|why| why.to_string()) }
             }
             PeerRequest::Members => {
-                let members = parts.log.members().into_iter();
-                PeerReply::Members(members.map(|m| MemberProgress::of(&m)).collect())
+                let progress = |MemberView { node, matched, answered, .. }: MemberView| MemberProgress { node, matched, answered };
+                PeerReply::Members(parts.log.members().into_iter().map(progress).collect())
             }
             PeerRequest::Propose(propose) => match self.admit(from, &propose) {
                 Ok(()) => self.propose(from, *propose).await,
                 Err((reason, why)) => {
                     self.reject(from, &propose, reason, &why);
-                    PeerReply::Failed(ForwardError::Refused { why })
+                    refusal(why)
                 }
             },
         }
@@ -131,22 +132,16 @@ impl PeerHandler {
         }
         match actor {
             Actor::Node(id) if *id != from => {
-                return Err((
-                    RejectReason::OtherNode,
-                    format!("node {from} may not act for node {id}"),
-                ));
+                Err((RejectReason::OtherNode, format!("node {from} may not act for node {id}")))
             }
             Actor::Controller | Actor::Time => {
-                return Err((
-                    RejectReason::Controller,
-                    format!("node {from} is not the controller"),
-                ));
+                Err((RejectReason::Controller, format!("node {from} is not the controller")))
             }
-            Actor::Node(_) | Actor::Person(_) | Actor::Service(_) | Actor::Worker(_) => {}
+            Actor::Node(_) | Actor::Person(_) | Actor::Service(_) | Actor::Worker(_) => self
+                .0
+                .read_machine(|machine, _| authorize(machine, actor, command))
+                .map_err(|error| (RejectReason::NotAllowed, error.to_string())),
         }
-        self.0
-            .read_machine(|machine, _| authorize(machine, actor, command))
-            .map_err(|error| (RejectReason::NotAllowed, error.to_string()))
     }
 
     async fn propose(&self, from: u64, propose: Propose) -> PeerReply {

@@ -1,14 +1,13 @@
 //! Parses `cluster.yaml`, the source of the replicated configuration.
 
-use super::node::{host_port, is_name, region_field};
+use super::node::{is_name, region_field};
 use super::notify::{check_on_silence, notify, on_silence, traffic};
 use super::printed;
-use super::sources::{DataSources, is_rate, permille, read_sources};
+use super::sources::{DataSources, error_rate_permille, read_sources};
 use cryptorun_core::model::application::ServiceGrants;
-use cryptorun_core::model::config::RETENTION_MIN;
 use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::config::market::Market;
-use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
+use cryptorun_core::model::config::{ClusterConfig, Limits, RETENTION_MIN, RegionConfig};
 use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
 use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::types::region::{RegionName, SHIPPED_ALIASES};
@@ -130,8 +129,8 @@ fn regions(r: &Reader) -> BTreeMap<RegionName, RegionConfig> {
     let mut names: BTreeMap<String, String> = BTreeMap::new();
     for (name, entry) in r.entries("regions") {
         let node = entry.integer("node").example("1").required();
-        let raft = host_port(&entry, "raft", "10.0.1.1:7401").required();
-        let api = host_port(&entry, "api", "10.0.1.1:7400").required();
+        let raft = entry.address("raft").example("10.0.1.1:7401").required();
+        let api = entry.address("api").example("10.0.1.1:7400").required();
         let aliases = match entry.has("aliases") {
             true => entry.strings("aliases"),
             false => shipped_aliases(&name),
@@ -185,11 +184,8 @@ fn people(
         if id.parse() != Ok(Actor::Person(id.as_str().into())) {
             entry.problem("", format!("{id} is reserved in the audit log"), "ana");
         }
-        let mut grants: Vec<Grant> = entry
-            .parsed_list::<RoleText>("roles")
-            .into_iter()
-            .map(|role| Grant { role: role.0, tier: None, region: None })
-            .collect();
+        let global = |RoleText(role)| Grant { role, tier: None, region: None };
+        let mut grants: Vec<Grant> = entry.parsed_list("roles").into_iter().map(global).collect();
         for grant in entry.maps("grants") {
             let role = grant.parsed::<RoleText>("role").example("approver").required();
             let tier = grant.parsed::<Tier>("tier").example("warm").optional();
@@ -219,17 +215,17 @@ fn people(
 /// A role as written in the file.
 struct RoleText(Role);
 
+#[derive(Debug, thiserror::Error)]
+#[error("must be one of reader, operator, approver, admin, backup")]
+struct UnknownRole;
+
 impl FromStr for RoleText {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text.to_ascii_lowercase().as_str() {
-            "reader" => Ok(Self(Role::Reader)),
-            "operator" => Ok(Self(Role::Operator)),
-            "approver" => Ok(Self(Role::Approver)),
-            "admin" => Ok(Self(Role::Admin)),
-            "backup" => Ok(Self(Role::Backup)),
-            _ => Err("must be one of reader, operator, approver, admin, backup".to_owned()),
-        }
+    type Err = UnknownRole;
+
+    fn from_str(text: &str) -> Result<Self, UnknownRole> {
+        let roles = [Role::Reader, Role::Operator, Role::Approver, Role::Admin, Role::Backup];
+        let role = roles.into_iter().find(|role| role.to_string().eq_ignore_ascii_case(text));
+        role.map(Self).ok_or(UnknownRole)
     }
 }
 
@@ -424,12 +420,7 @@ fn limits(r: &Reader, sources: Option<&DataSources>) -> Limits {
         emergency_age: span("emergency_age", known.emergency_age),
         regrant_max: count("regrant_max", known.regrant_max),
         regrant_window: span("regrant_window", known.regrant_window),
-        errors_max_permille: limits
-            .number("error_rate_max")
-            .example("0.05")
-            .check(is_rate)
-            .optional()
-            .map_or(errors_default, permille),
+        errors_max_permille: error_rate_permille(&limits, "error_rate_max").unwrap_or(errors_default),
         audit_kept: span("audit_kept", known.audit_kept),
     };
     check_detection(&limits, limits_read.detection);

@@ -2,7 +2,8 @@
 
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Profile;
-use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
+use cryptorun_platform::settings::{Field, Reader, SettingsError, SettingsProblems};
+use cryptorun_platform::tls::TlsFiles;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -15,9 +16,8 @@ pub struct NodeSettings {
     pub region: RegionName,
     /// The cluster's timing profile, repeated here because elections need it before the log is readable.
     pub profile: Profile,
-    /// The data folder.
     pub data: PathBuf,
-    pub tls: Tls,
+    pub tls: TlsFiles,
     pub listen: NodeListeners,
     /// The other nodes. Behind a relay, their addresses differ from those in `cluster.yaml`.
     pub peers: Vec<PeerSettings>,
@@ -35,17 +35,6 @@ pub struct NodeSettings {
     pub set_clock: Vec<String>,
 }
 
-/// Paths of the node's PEM files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tls {
-    /// The node's certificate chain.
-    pub cert: PathBuf,
-    pub key: PathBuf,
-    /// The trusted CA certificates.
-    pub ca: PathBuf,
-    /// The certificate revocation list.
-    pub crl: Option<PathBuf>,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeListeners {
@@ -70,10 +59,6 @@ pub struct PeerSettings {
     pub relay: bool,
 }
 
-const API_DEFAULT: &str = "127.0.0.1:7400";
-const RAFT_DEFAULT: &str = "127.0.0.1:7401";
-/// Loopback by default, because the health port uses plain HTTP.
-const HEALTH_DEFAULT: &str = "127.0.0.1:7402";
 /// Enough for 90 days: three regions record about 40 MB a day.
 const HISTORY_BYTES_MAX: u64 = 4 << 30;
 /// Leaves room for scripts. A worker renews at most twice a second.
@@ -100,11 +85,8 @@ pub fn read_node_text(file: &str, text: &str) -> Result<NodeSettings, SettingsPr
 /// Reads the settings, resolving relative paths against `base`.
 fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
     let from_base = |path: Option<PathBuf>| path.map(|path| base.join(path));
-    let node = r
-        .integer("node")
-        .example("1")
-        .check(|id| (*id == 0).then(|| "must be at least 1".to_owned()));
-    let node = node.required();
+    let not_zero = |id: &u64| (*id == 0).then(|| "must be at least 1".to_owned());
+    let node = r.integer("node").example("1").check(not_zero).required();
     let region = region_field(r, "region").required();
     let profile = r.parsed::<Profile>("profile").example("wan").default(Profile::Wan);
     let data = from_base(r.path("data").example("/var/lib/cryptorun").required());
@@ -119,14 +101,12 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
     );
 
     let listen = r.map("listen");
-    let address = |key: &'static str, default: &'static str| {
-        listen.listen(key).example(default).default(parse_default_address(default))
+    // Loopback by default, because the health port uses plain HTTP.
+    let address = |key: &str, port: u16| {
+        let default = SocketAddr::from(([127, 0, 0, 1], port));
+        listen.listen(key).example(&default.to_string()).default(default)
     };
-    let listen_read = NodeListeners {
-        api: address("api", API_DEFAULT),
-        raft: address("raft", RAFT_DEFAULT),
-        health: address("health", HEALTH_DEFAULT),
-    };
+    let listen_read = NodeListeners { api: address("api", 7400), raft: address("raft", 7401), health: address("health", 7402) };
     let mut seen = vec![("api", listen_read.api)];
     for (key, address) in [("raft", listen_read.raft), ("health", listen_read.health)] {
         match seen.iter().find(|(_, other)| *other == address && address.port() != 0) {
@@ -143,8 +123,8 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
         .map(|p| {
             let id = p.integer("node").example("2").required();
             let region = region_field(p, "region").required();
-            let raft = host_port(p, "raft", "10.0.2.1:7401").required();
-            let api = host_port(p, "api", "10.0.2.1:7400").required();
+            let raft = p.address("raft").example("10.0.2.1:7401").required();
+            let api = p.address("api").example("10.0.2.1:7400").required();
             let relay = p.bool("relay").example("true").default(false);
             if id.is_some() && id == node {
                 p.problem("node", "is this node's own number", "");
@@ -188,7 +168,7 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
         region: region?,
         profile,
         data: data?,
-        tls: Tls { cert: tls_read.0?, key: tls_read.1?, ca: tls_read.2?, crl: tls_read.3 },
+        tls: TlsFiles { cert: tls_read.0?, key: tls_read.1?, ca: tls_read.2?, crl: tls_read.3 },
         listen: listen_read,
         peers: peers.into_iter().collect::<Option<_>>()?,
         log,
@@ -200,16 +180,12 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
     })
 }
 
-/// Parses one of the default address constants.
-fn parse_default_address(address: &str) -> SocketAddr {
-    address.parse().unwrap_or_else(|_| SocketAddr::from(([127, 0, 0, 1], 0)))
-}
 
 /// Reads a region name that is valid in a certificate.
 pub(super) fn region_field<'r>(
     r: &'r Reader,
     key: &str,
-) -> cryptorun_platform::settings::Field<'r, RegionName> {
+) -> Field<'r, RegionName> {
     r.string(key).example("us-east-1").map(|text| {
         is_name(&text).then_some(RegionName::from(text)).ok_or_else(|| {
             "may contain only A-Z a-z 0-9 . _ - and at most 64 characters".to_owned()
@@ -223,11 +199,3 @@ pub fn is_name(text: &str) -> bool {
     !matches!(text, "" | "." | "..") && text.len() <= 64 && text.bytes().all(plain)
 }
 
-/// Reads a `host:port` address, whose host may be a DNS name.
-pub(super) fn host_port<'r>(
-    r: &'r Reader,
-    key: &str,
-    example: &str,
-) -> cryptorun_platform::settings::Field<'r, String> {
-    r.address(key).example(example)
-}

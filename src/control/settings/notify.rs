@@ -1,9 +1,8 @@
 //! Parses the `notify`, `on_silence` and `traffic` sections of `cluster.yaml`.
 
-use crate::drivers::check_driver_url;
+use crate::drivers::is_driver_url;
 use cryptorun_core::model::config::edit::format_duration;
-use cryptorun_core::model::notify::OnSilence;
-use cryptorun_core::model::notify::{Driver, EscalationLevel, Notify, Way};
+use cryptorun_core::model::notify::{Driver, EscalationLevel, Notify, OnSilence, Way};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::{ScopeId, ScopePolicy};
 use cryptorun_core::types::name::Name;
@@ -80,7 +79,8 @@ fn drivers(r: &Reader, key: &str) -> BTreeMap<Name, Driver> {
 fn driver(entry: &Reader) -> Option<Driver> {
     let url = |key: &str| {
         let field = entry.string(key).example("https://pager.example/cryptorun");
-        field.check(|url| check_driver_url(url).err()).optional()
+        let problem = || "must be an http://, https:// or file:// URL".to_owned();
+        field.check(move |url| (!is_driver_url(url)).then(problem)).optional()
     };
     let webhook = url("webhook").map(|url| Way::Webhook { url });
     let alertmanager = url("alertmanager").map(|url| {

@@ -5,7 +5,7 @@
 
 use super::node::{is_name, region_field};
 use cryptorun_core::model::config::ClusterConfig;
-use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
@@ -102,12 +102,7 @@ fn sources(r: &Reader) -> Option<DataSources> {
         });
     let failover = replication.map("failover");
     let unhealthy_timeout = failover.duration("unhealthy_timeout").optional().map(Millis::from);
-    let error_permille = failover
-        .number("error_rate_threshold")
-        .example("0.05")
-        .check(is_rate)
-        .optional()
-        .map(permille);
+    let error_permille = error_rate_permille(&failover, "error_rate_threshold");
 
     let mut slo = Vec::new();
     let mut tiers = Vec::new();
@@ -161,7 +156,12 @@ fn sources(r: &Reader) -> Option<DataSources> {
     })
 }
 
-pub(super) fn is_rate(rate: &f64) -> Option<String> {
+/// Reads an optional rate from 0 to 1, and converts it to permille.
+pub(super) fn error_rate_permille(r: &Reader, key: &str) -> Option<u32> {
+    r.number(key).example("0.05").check(rate_problem).optional().map(permille)
+}
+
+fn rate_problem(rate: &f64) -> Option<String> {
     if !(0.0..=1.0).contains(rate) {
         return Some("must be from 0 to 1".to_owned());
     }
@@ -169,8 +169,8 @@ pub(super) fn is_rate(rate: &f64) -> Option<String> {
     lost.then(|| "has a resolution of 0.001".to_owned())
 }
 
-pub(super) fn permille(rate: f64) -> u32 {
-    // `is_rate` has checked the range, so the result is from 0 to 1000.
+fn permille(rate: f64) -> u32 {
+    // `rate_problem` has checked the range, so the result is from 0 to 1000.
     (rate * 1000.0).round() as u32
 }
 
@@ -184,11 +184,8 @@ impl DataSources {
             }
         }
         for dataset in &self.datasets {
-            let scope = cluster
-                .scopes
-                .iter()
-                .find(|(id, _)| id.tier == dataset.tier && id.group == dataset.group);
-            let Some((id, policy)) = scope else { continue };
+            let id = ScopeId::new(dataset.tier, &dataset.group);
+            let Some(policy) = cluster.scopes.get(&id) else { continue };
             if let Some(home) = &dataset.residency
                 && policy.residency.as_ref() != Some(home)
             {

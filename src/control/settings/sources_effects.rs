@@ -14,12 +14,8 @@ struct KeyEffects(Vec<SourceKey>);
 
 impl KeyEffects {
     fn add(&mut self, key: &str, value: impl ToString, effect: String, contradicted: bool) {
-        self.0.push(SourceKey {
-            key: key.to_owned(),
-            value: value.to_string(),
-            effect,
-            contradicted,
-        });
+        let (key, value) = (key.to_owned(), value.to_string());
+        self.0.push(SourceKey { key, value, effect, contradicted });
     }
 
     /// Adds a key that duplicates the cluster setting `setting`, marking it as overridden if the values differ.
@@ -112,11 +108,8 @@ impl DataSources {
         }
         if let Some(region) = &self.primary {
             let setting = format!("scopes.{id}.primary");
-            found.add_compared(
-                &key("primary_region"),
-                region.as_str(),
-                (&setting, policy.primary.as_str()),
-            );
+            let effective = (setting.as_str(), policy.primary.as_str());
+            found.add_compared(&key("primary_region"), region.as_str(), effective);
         }
         if !self.secondaries.is_empty() {
             let others = policy.members.iter().filter(|region| **region != policy.primary);
@@ -125,11 +118,8 @@ impl DataSources {
             others.sort();
             named.sort();
             let setting = format!("scopes.{id}.members beside the primary");
-            found.add_compared(
-                &key("secondary_regions"),
-                &list(&named),
-                (&setting, &list(&others)),
-            );
+            let (named, others) = (list(&named), list(&others));
+            found.add_compared(&key("secondary_regions"), &named, (&setting, &others));
         }
     }
 

@@ -7,6 +7,17 @@ const NODE: &str = include_str!("../../../config/node.yaml");
 const CLUSTER: &str = include_str!("../../../config/cluster.yaml");
 const SOURCES: &str = include_str!("../../../config/data_sources.yaml");
 
+/// Returns the text of the problems in an invalid cluster file.
+fn problems(text: &str) -> String {
+    read_cluster_text("cluster.yaml", text, None).unwrap_err().to_string()
+}
+
+#[track_caller]
+fn assert_rejected(text: &str, cause: &str) {
+    let problems = problems(text);
+    assert!(problems.contains(cause), "{cause} is not in\n{problems}");
+}
+
 #[test]
 fn shipped_config_files_are_valid() {
     let node = read_node_text("node.yaml", NODE).unwrap();
@@ -47,27 +58,20 @@ fn scope_with_too_few_approvers_is_rejected() {
     let text = CLUSTER
         .replace("  ben: { roles: [approver] }\n  eve: { roles: [admin] }\n", "")
         .replace("    grants:\n      - { role: approver, tier: warm, region: us-west-2 }\n", "");
-    let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
-    assert!(
-        problems.contains(
-            "1 may approve for warm/global, which needs 2 people: it could never be moved"
-        ),
-        "{problems}"
-    );
+    let cause = "1 may approve for warm/global, which needs 2 people: it could never be moved";
+    assert_rejected(&text, cause);
 }
 
 #[test]
 fn rtt_too_long_for_the_profile_is_rejected() {
     let text = CLUSTER.replace("profile: wan", "profile: local");
-    let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
-    assert!(problems.contains("heartbeat 50 ms < (rtt 150 ms + fsync 5 ms) / 0.75"), "{problems}");
+    assert_rejected(&text, "heartbeat 50 ms < (rtt 150 ms + fsync 5 ms) / 0.75");
 }
 
 #[test]
 fn residency_forbids_members_in_other_regions() {
     let text = CLUSTER.replace("members: [eu-west-1]", "members: [eu-west-1, us-east-1]");
-    let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
-    assert!(problems.contains("scopes.warm/eu.members"), "{problems}");
+    assert_rejected(&text, "scopes.warm/eu.members");
     let sources = read_sources_text("data_sources.yaml", SOURCES).unwrap();
     let text = CLUSTER.replace("    residency: eu-west-1     #", "    #");
     let problems = read_cluster_text("cluster.yaml", &text, Some(&sources)).unwrap_err();
@@ -124,8 +128,7 @@ fn cluster_file_overrides_error_rate_from_data_sources() {
 fn reserved_audit_names_are_rejected_as_user_ids() {
     for id in ["time", "controller"] {
         let text = CLUSTER.replace("  eve:", &format!("  {id}:"));
-        let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
-        assert!(problems.contains(&format!("{id} is reserved in the audit log")), "{problems}");
+        assert_rejected(&text, &format!("{id} is reserved in the audit log"));
     }
 }
 
@@ -155,8 +158,6 @@ fn notify_and_on_silence_sections_are_parsed() {
 
 #[test]
 fn invalid_notify_and_on_silence_settings_are_rejected() {
-    let problems =
-        |text: &str| read_cluster_text("cluster.yaml", text, None).unwrap_err().to_string();
     let found = problems(
         &(CLUSTER.to_owned()
             + "\nnotify:\n  drivers:\n    a: { webhook: 'ftp://x/' }\n    b: { webhook: 'http://x/', \
@@ -176,21 +177,13 @@ fn invalid_notify_and_on_silence_settings_are_rejected() {
     ] {
         assert!(found.contains(part), "{part} is not in\n{found}");
     }
-    let found = problems(&cluster_with_on_silence("after: 10m"));
-    assert!(found.contains("needs a notification driver"), "{found}");
-    let found = problems(&(cluster_with_on_silence("after: 30m") + NOTIFY));
-    assert!(found.contains("is too late, because a request expires after 30m"), "{found}");
-    let found = problems(&(cluster_with_on_silence("after: 1s") + NOTIFY));
-    assert!(found.contains("must be at least 1m"), "{found}");
-    let text = (cluster_with_on_silence("after: 10m") + NOTIFY).replace("people: 1,", "people: 2,");
-    assert!(
-        problems(&text).contains("must be fewer than the scope's usual 2"),
-        "{}",
-        problems(&text)
-    );
-    let text =
-        (cluster_with_on_silence("after: 10m") + NOTIFY).replace("[emergency]", "[switchover]");
-    assert!(problems(&text).contains("cannot include switchover"), "{}", problems(&text));
+    assert_rejected(&cluster_with_on_silence("after: 10m"), "needs a notification driver");
+    let after = |span: &str| cluster_with_on_silence(&format!("after: {span}")) + NOTIFY;
+    assert_rejected(&after("30m"), "is too late, because a request expires after 30m");
+    assert_rejected(&after("1s"), "must be at least 1m");
+    let edited = |old: &str, new: &str| after("10m").replace(old, new);
+    assert_rejected(&edited("people: 1,", "people: 2,"), "must be fewer than the scope's usual 2");
+    assert_rejected(&edited("[emergency]", "[switchover]"), "cannot include switchover");
 }
 
 const TRAFFIC: &str = "
@@ -206,17 +199,11 @@ fn traffic_drivers_are_parsed_and_validated() {
     let asked = ["balancer", "hold"].map(|name| cluster.traffic[&Name::new(name)].may_refuse);
     assert_eq!(asked, [false, true]);
     let ladder = NOTIFY.replace("bearer_file: /etc/token }", "may_refuse: true }");
-    let wrong = read_cluster_text("cluster.yaml", &(CLUSTER.to_owned() + &ladder), None);
-    assert!(
-        wrong.unwrap_err().to_string().contains("may_refuse"),
-        "only traffic drivers may refuse"
-    );
+    assert_rejected(&(CLUSTER.to_owned() + &ladder), "may_refuse"); // Only traffic drivers may refuse.
     let wrong = TRAFFIC.replace("balancer: {", "pager: { alertmanager: 'http://x/',");
     let text = CLUSTER.to_owned() + NOTIFY + &wrong;
-    let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
-    for part in ["pager is also a driver under notify", "alertmanager cannot route traffic"] {
-        assert!(problems.contains(part), "{part} is not in\n{problems}");
-    }
+    assert_rejected(&text, "pager is also a driver under notify");
+    assert_rejected(&text, "alertmanager cannot route traffic");
 }
 
 #[test]
@@ -227,6 +214,6 @@ fn written_configuration_round_trips() {
         let written = write_cluster(&config);
         let read = read_cluster_text("written", &written, None);
         assert_eq!(read.as_ref(), Ok(&config), "{written}");
-        assert_eq!(check_cluster(&config), Ok(()));
+        check_cluster(&config).unwrap();
     }
 }

@@ -7,8 +7,8 @@ use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::model::notify::{Driver, Notify, Way};
 use cryptorun_core::model::scope::ScopePolicy;
 use cryptorun_core::model::users::{Grant, Person};
-use std::fmt::Display;
-use std::fmt::Write;
+use cryptorun_platform::settings::SettingsProblems;
+use std::fmt::{Display, Write};
 
 /// Formats `config` as text that [`super::read_cluster_text`] parses back to the same configuration.
 pub fn write_cluster(config: &ClusterConfig) -> String {
@@ -30,11 +30,8 @@ pub fn write_cluster(config: &ClusterConfig) -> String {
     });
     section(&mut text, "scopes", scopes);
     if !config.market.maps.is_empty() {
-        let maps = config
-            .market
-            .maps
-            .iter()
-            .map(|(venue, map)| (venue, format!("{{ map: {} }}", serde_json::json!(map))));
+        let maps = config.market.maps.iter();
+        let maps = maps.map(|(venue, map)| (venue, format!("{{ map: {} }}", serde_json::json!(map))));
         section(&mut text, "venues", maps);
     }
     section(&mut text, "limits", limits(&config.limits));
@@ -45,19 +42,21 @@ pub fn write_cluster(config: &ClusterConfig) -> String {
     text
 }
 
+/// The reason why a proposed configuration is rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidConfig {
+    #[error("{}", .0.list.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Problems(SettingsProblems),
+    #[error("it has values that cluster.yaml cannot express")]
+    Inexpressible,
+}
+
 /// Checks that a proposed configuration can be written as `cluster.yaml` and passes that file's validation.
-///
-/// # Errors
-/// Returns all problems in one line.
-pub fn check_cluster(config: &ClusterConfig) -> Result<(), String> {
-    let read = read_cluster_text("configuration", &write_cluster(config), None);
-    let read = read.map_err(|problems| {
-        let lines: Vec<String> = problems.list.iter().map(ToString::to_string).collect();
-        lines.join("; ")
-    })?;
+pub fn check_cluster(config: &ClusterConfig) -> Result<(), InvalidConfig> {
+    let read = read_cluster_text("configuration", &write_cluster(config), None).map_err(InvalidConfig::Problems)?;
     // The cluster owns its version and timings, so no edit can change them.
     let same = ClusterConfig { version: config.version, timing: config.timing, ..read } == *config;
-    same.then_some(()).ok_or_else(|| "it has values that cluster.yaml cannot express".to_owned())
+    same.then_some(()).ok_or(InvalidConfig::Inexpressible)
 }
 
 fn section<K: Display>(text: &mut String, name: &str, lines: impl Iterator<Item = (K, String)>) {

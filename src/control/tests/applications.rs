@@ -1,10 +1,10 @@
 //! Application scopes through the API: grants, isolation from the data tiers, promotions and watches.
 
 use super::world::{EAST, WEST, World, caller, config, person};
-use crate::api::{KnownVersions, ReadQuery};
+use crate::api::ReadQuery;
 use crate::caller::Caller;
 use crate::log::ReplicatedLog;
-use crate::problem::ApiError;
+use crate::problem::{ApiResult};
 use cryptorun_core::controller::steps::advance;
 use cryptorun_core::model::command::{Command, Found, Initialize};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
@@ -47,12 +47,10 @@ async fn open(
     who: &Caller,
     scope: &str,
     boot: u64,
-) -> Result<SessionOpened, ApiError> {
+) -> ApiResult<SessionOpened> {
     let (boot, scope) = (format!("{boot:016x}"), Some(scope.parse().unwrap()));
-    world
-        .api
-        .open_session(who, OpenSessionRequest { boot, addresses: Default::default(), scope })
-        .await
+    let request = OpenSessionRequest { boot, addresses: Default::default(), scope };
+    world.api.open_session(who, request).await
 }
 
 async fn renew(
@@ -60,9 +58,8 @@ async fn renew(
     who: &Caller,
     (session, seq): (&SessionKey, u64),
     report: WorkerReport,
-) -> Result<RenewAnswer, ApiError> {
-    let request = RenewRequest { cluster: ClusterId(1), seq, report };
-    world.api.renew(who, session.clone(), request, KnownVersions::default()).await
+) -> ApiResult<RenewAnswer> {
+    world.renew(who, session, RenewRequest { cluster: ClusterId(1), seq, report }).await
 }
 
 async fn run_controller(world: &World) {
@@ -110,7 +107,7 @@ async fn an_application_sees_and_affects_only_its_own_scope() {
     let opened = open(&world, &east, "app/scanner", 2).await.unwrap();
     assert_eq!(opened.directives.iter().map(|it| &it.scope).collect::<Vec<_>>(), [&scanner()]);
     assert_eq!((opened.people, opened.assignment), (None, None));
-    assert_eq!(world.api.sessions(&person("ana"), ReadQuery::default()).await.unwrap(), []);
+    assert_eq!(world.api.sessions( ReadQuery::default()).await.unwrap(), []);
     for path in ["/v1/status", "/v1/config", "/v1/audit", "/v1/sessions"] {
         assert_eq!(world.send(&east, "GET", path, "").await.status(), 403, "{path}");
     }

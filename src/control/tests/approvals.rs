@@ -1,11 +1,12 @@
 //! Tests that invalid approvals are refused with a reason and audited.
 
-use super::story::Scenario;
+use super::story::{Scenario, warm};
 use super::world::{EAST, WEST, person};
 use crate::access_denials;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::command::Outcome;
-use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::{Accepted, Problem};
 use cryptorun_platform::tls::{DeniedLogin, Reason};
@@ -16,9 +17,7 @@ use tokio::sync::mpsc;
 async fn healthy_cluster() -> Scenario {
     let mut story = Scenario::start().await;
     tokio::spawn(access_denials::run(story.world.api.clone()));
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
+    story.advance(10).await;
     story
 }
 
@@ -26,9 +25,7 @@ impl Scenario {
     /// Requests a switchover as ana, which also counts as her approval.
     async fn request_switchover(&self, to: &str) -> PromotionId {
         let body = format!(r#"{{"tier":"warm","to":"{to}","dry_run":false,"reason":"disks"}}"#);
-        let ana = person("ana");
-        let (status, asked): (u16, Accepted) =
-            self.world.json(&ana, "POST", "/v1/promotions", &body).await;
+        let (status, asked) = self.world.post::<Accepted>("ana", "/v1/promotions", &body).await;
         assert_eq!(status, 202, "{asked:?}");
         match asked.outcome {
             Outcome::Promotion { id, .. } => id,
@@ -44,16 +41,23 @@ impl Scenario {
     ) -> (u16, String, AuditEntry) {
         let before = self.audited_refusals().len();
         let path = format!("/v1/promotions/{id}/approve");
-        let (status, problem): (u16, Problem) =
-            self.world.json(&person(user), "POST", &path, r#"{"reason":"go"}"#).await;
+        let (status, problem) = self.world.post::<Problem>(user, &path, r#"{"reason":"go"}"#).await;
         tokio::time::sleep(Duration::from_millis(10)).await; // Let the denial reach the audit log.
         let told = self.audited_refusals();
         assert_eq!(told.len(), before + 1, "{user} {id}: {problem:?}");
-        let kind = problem.kind.rsplit('/').next().unwrap_or_default().to_owned();
+        let kind = problem.name().to_owned();
         let entry = told.into_iter().last().unwrap();
         assert_eq!((&entry.actor, &entry.subject), (&person(user).actor, &id.to_string()));
-        // The response is worded for users, but the audit entry's text is a stable format.
-        assert!(entry.detail.starts_with(&format!("{kind}: ")), "{}", entry.detail);
+        // Two responses are reworded for users, but the audit entry's text is a stable format.
+        let text = match kind.as_str() {
+            "same_person" => format!("{user} stands behind {id} already; it needs another person"),
+            "predicates" => {
+                let (kind, to, predicates) = (Kind::Switchover, WEST.into(), problem.predicates);
+                Refusal::Predicates { kind, scope: warm(), to, predicates }.to_string()
+            }
+            _ => problem.detail,
+        };
+        assert_eq!(entry.detail, format!("{kind}: {text}"));
         (status, kind, entry)
     }
 
@@ -80,16 +84,14 @@ async fn approval_of_cancelled_or_expired_promotion_is_refused() {
     let mut story = healthy_cluster().await;
     let first = story.request_switchover(WEST).await;
     let path = format!("/v1/promotions/{first}/cancel");
-    assert_eq!(story.world.send(&person("ana"), "POST", &path, "").await.status().as_u16(), 200);
+    assert_eq!(story.world.send(&person("ana"), "POST", &path, "").await.status(), 200);
     // The first promotion was cancelled, so it can no longer be approved.
     let (status, kind, _) = story.approve_expecting_refusal("ben", first).await;
     assert_eq!((status, kind.as_str(), story.approvals(first)), (409, "ended", 1));
     // This approval arrives after the request has expired, 30 minutes later.
     let second = story.request_switchover(WEST).await;
     assert_eq!(story.approvals(second), 1, "nothing of the first is carried over");
-    for _ in 0..31 * 60 {
-        story.advance_one_second().await;
-    }
+    story.advance(31 * 60).await;
     let (status, kind, entry) = story.approve_expecting_refusal("ben", second).await;
     assert_eq!((status, kind.as_str(), story.approvals(second)), (409, "ended", 1));
     assert!(entry.detail.contains("expired"), "{entry:?}");
@@ -111,14 +113,9 @@ async fn approval_of_superseded_promotion_is_refused() {
     let mut story = healthy_cluster().await;
     let id = story.request_switchover(WEST).await;
     // The holder's region fails in the meantime, and a failover supersedes the switchover.
-    story.silent = Some(EAST);
-    for _ in 0..75 {
-        story.advance_one_second().await;
-    }
+    story.lose_region(EAST, 75).await;
     story.approve_as_two_users(PromotionId(2)).await;
-    for _ in 0..60 {
-        story.advance_one_second().await;
-    }
+    story.advance(60).await;
     assert!(story.holder().is_some_and(|holder| holder != EAST));
     let (status, kind, entry) = story.approve_expecting_refusal("ben", id).await;
     assert_eq!((status, kind.as_str(), story.approvals(id)), (409, "ended", 1), "{entry:?}");
@@ -129,10 +126,7 @@ async fn approval_of_superseded_promotion_is_refused() {
 async fn blocked_approval_names_the_failing_condition() {
     let mut story = healthy_cluster().await;
     let id = story.request_switchover(WEST).await;
-    story.silent = Some(WEST);
-    for _ in 0..30 {
-        story.advance_one_second().await;
-    }
+    story.lose_region(WEST, 30).await;
     let (status, kind, entry) = story.approve_expecting_refusal("ben", id).await;
     assert_eq!((status, kind.as_str(), story.approvals(id)), (409, "predicates", 1));
     assert!(entry.detail.contains("candidate is no live worker"), "{entry:?}");
@@ -144,7 +138,7 @@ async fn continued_reports_of_a_lost_primary_void_no_request() {
     story.silent = Some(EAST);
     let mut asked = None;
     for _ in 0..29 * 60 {
-        story.advance_one_second().await;
+        story.advance(1).await;
         let machine = story.world.log.machine().0;
         asked = asked.or_else(|| machine.promotions().keys().next().copied());
     }

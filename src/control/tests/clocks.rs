@@ -1,7 +1,7 @@
 //! Tests of a node whose host has a wrong wall clock.
 
 use super::story::{Scenario, warm};
-use super::world::{EAST, person};
+use super::world::{EAST};
 use crate::log::ReplicatedLog;
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -9,16 +9,10 @@ use cryptorun_core::wire::Problem;
 use cryptorun_platform::clock::Clock;
 use std::time::Duration;
 
-async fn advance_seconds(story: &mut Scenario, seconds: u32) {
-    for _ in 0..seconds {
-        story.advance_one_second().await;
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn status_shows_true_ages_through_a_node_with_a_wrong_clock() {
-    let mut story = Scenario::start().await;
-    advance_seconds(&mut story, 10).await;
+    let mut story = Scenario::healthy().await;
     let (now, agreed) = (story.world.clock.wall(), story.world.log.clock());
     agreed.set_peers(&[2, 3], false);
     [2, 3].into_iter().for_each(|node| agreed.record(node, now, Duration::ZERO));
@@ -39,21 +33,20 @@ async fn status_reports_withheld_candles_throughout_the_quarantine() {
         let todo = story.status("ana").await.todo;
         todo.into_iter().find(|line| line.starts_with("readers of warm/global get no new candles"))
     };
-    advance_seconds(&mut story, 10).await;
+    story.advance(10).await;
     assert_eq!(advice(&story).await, None);
 
     story.east_ahead_ms = 28_800_000;
-    advance_seconds(&mut story, 3).await;
+    story.advance(3).await;
     let line = advice(&story).await.unwrap();
     assert!(line.contains("run: cryptorun replication "), "{line}");
     let body = format!(r#"{{"to":"{EAST}"}}"#);
-    let (status, problem): (u16, Problem) =
-        story.world.json(&person("eve"), "POST", "/v1/cluster/transfer-leader", &body).await;
+    let (status, problem) = story.world.post::<Problem>("eve", "/v1/cluster/transfer-leader", &body).await;
     assert!(status == 409 && problem.detail.contains("clock"), "{problem:?}");
 
     story.east_ahead_ms = 0;
-    advance_seconds(&mut story, 50).await;
+    story.advance(50).await;
     assert!(advice(&story).await.is_some(), "the clock is right, and the quarantine lasts");
-    advance_seconds(&mut story, 15).await;
+    story.advance(15).await;
     assert_eq!(advice(&story).await, None);
 }

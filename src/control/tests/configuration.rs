@@ -1,15 +1,15 @@
 //! Tests of reading and changing the configuration through the API.
 
-use super::world::{World, person};
+use super::world::{World, driver};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
-use cryptorun_core::model::notify::{Driver, Way};
+use cryptorun_core::model::notify::Way;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, Problem, RuleAsked, RuleRequest};
 
 async fn config(world: &World) -> ClusterConfig {
-    world.json(&person("oncall"), "GET", "/v1/config", "").await.1
+    world.get("oncall", "/v1/config").await
 }
 
 fn request(was: &ClusterConfig, change: impl FnOnce(&mut ClusterConfig)) -> String {
@@ -24,29 +24,25 @@ fn request(was: &ClusterConfig, change: impl FnOnce(&mut ClusterConfig)) -> Stri
 async fn limit_change_is_validated_and_needs_two_users() {
     let world = World::initialized().await;
     world.raise_version().await;
-    let (was, eve) = (config(&world).await, person("eve"));
+    let was = config(&world).await;
     let wrong = request(&was, |config| config.limits.detection = Millis::secs(1));
-    let (status, problem): (u16, Problem) = world.json(&eve, "POST", "/v1/rules", &wrong).await;
+    let (status, problem) = world.post::<Problem>("eve", "/v1/rules", &wrong).await;
     assert_eq!(status, 400);
     assert!(problem.detail.contains("limits.detection: '1s': must be at least"), "{problem:?}");
 
     let right = request(&was, |config| config.limits.detection = Millis::secs(30));
-    let (status, asked): (u16, Accepted) = world.json(&eve, "POST", "/v1/rules", &right).await;
+    let (status, asked) = world.post::<Accepted>("eve", "/v1/rules", &right).await;
     let Outcome::Rule { id, people_missing: 1 } = asked.outcome else { panic!("{asked:?}") };
     assert_eq!((status, config(&world).await), (200, was.clone()));
     let path = format!("/v1/rules/{id}/approve");
-    let (status, _): (u16, Accepted) = world.json(&person("ana"), "POST", &path, "").await;
+    let (status, _) = world.post::<Accepted>("ana", &path, "").await;
     let now = config(&world).await;
-    assert_eq!(
-        (status, now.limits.detection, now.version),
-        (200, Millis::secs(30), was.version + 1)
-    );
+    assert_eq!((status, now.version), (200, was.version + 1));
+    assert_eq!(now.limits.detection, Millis::secs(30));
 }
 
 fn with_pager(config: &mut ClusterConfig, url: &str) {
-    let way = Way::Webhook { url: url.to_owned() };
-    let driver = Driver { way, bearer_file: None, may_refuse: false };
-    config.notify.drivers.insert("pager".into(), driver);
+    config.notify.drivers.insert("pager".into(), driver(Way::Webhook { url: url.to_owned() }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -56,10 +52,10 @@ async fn secrets_are_redacted_and_compared_only_for_admins() {
     let asked = request(&config(&world).await, |config| {
         with_pager(config, "https://hooks.example/s3cret");
     });
-    let (_, asked): (u16, Accepted) = world.json(&person("eve"), "POST", "/v1/rules", &asked).await;
+    let (_, asked) = world.post::<Accepted>("eve", "/v1/rules", &asked).await;
     let Outcome::Rule { id, .. } = asked.outcome else { panic!("{asked:?}") };
     let path = format!("/v1/rules/{id}/approve");
-    let (status, _): (u16, Accepted) = world.json(&person("ana"), "POST", &path, "").await;
+    let (status, _) = world.post::<Accepted>("ana", &path, "").await;
     assert_eq!(status, 200);
 
     for (who, url, changes) in [
@@ -68,15 +64,13 @@ async fn secrets_are_redacted_and_compared_only_for_admins() {
         ("oncall", "https://hooks.example/0ther", 0),
         ("oncall", "https://other.example/0ther", 1),
     ] {
-        let (_, shown): (u16, ClusterConfig) =
-            world.json(&person(who), "GET", "/v1/config", "").await;
+        let shown: ClusterConfig = world.get(who, "/v1/config").await;
         let text = serde_json::to_string(&shown).unwrap();
         assert!(text.contains("https://hooks.example/***") && !text.contains("s3cret"), "{text}");
         let mut wanted = shown;
         with_pager(&mut wanted, url);
         let wanted = serde_json::to_string(&wanted).unwrap();
-        let (status, edits): (u16, Vec<Edit>) =
-            world.json(&person(who), "POST", "/v1/config/diff", &wanted).await;
+        let (status, edits) = world.post::<Vec<Edit>>(who, "/v1/config/diff", &wanted).await;
         assert_eq!((status, edits.len()), (200, changes), "{who} {url}: {edits:?}");
         let text = serde_json::to_string(&edits).unwrap();
         assert!(!text.contains("s3cret") && !text.contains("0ther"), "{text}");

@@ -21,7 +21,7 @@ async fn run_all_dry_runs(story: &Scenario) -> usize {
                         let answer =
                             story.world.send(&person(who), "POST", "/v1/promotions", &body).await;
                         assert!(answer.status().as_u16() < 500, "{body}");
-                        successes += usize::from(answer.status().as_u16() == 200);
+                        successes += usize::from(answer.status() == 200);
                     }
                 }
             }
@@ -30,7 +30,7 @@ async fn run_all_dry_runs(story: &Scenario) -> usize {
     for to in [EAST, WEST, "eu-west-1"] {
         let path = format!("/v1/explain?tier=warm&target={to}");
         let answer = story.world.send(&person("oncall"), "GET", &path, "").await;
-        successes += usize::from(answer.status().as_u16() == 200);
+        successes += usize::from(answer.status() == 200);
     }
     assert!(story.world.log.machine() == before, "a dry run changed the state or the index");
     successes
@@ -40,21 +40,11 @@ async fn run_all_dry_runs(story: &Scenario) -> usize {
 async fn a_dry_run_of_anything_changes_nothing() {
     let mut story = Scenario::start().await;
     assert!(run_all_dry_runs(&story).await > 50, "before the scope has a holder");
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
+    story.advance(10).await;
     assert!(run_all_dry_runs(&story).await > 50, "at rest");
-    story.silent = Some(EAST);
-    for _ in 0..40 {
-        story.advance_one_second().await;
-    }
-    assert!(
-        run_all_dry_runs(&story).await > 50,
-        "the holder is down but not yet confirmed as lost"
-    );
-    for _ in 0..35 {
-        story.advance_one_second().await;
-    }
+    story.lose_region(EAST, 40).await;
+    assert!(run_all_dry_runs(&story).await > 50, "the holder's loss is not confirmed yet");
+    story.advance(35).await;
     assert!(run_all_dry_runs(&story).await > 50, "a request waits");
     story.approve_as_two_users(PromotionId(1)).await;
     assert!(run_all_dry_runs(&story).await > 50, "the promotion is running");
@@ -62,10 +52,7 @@ async fn a_dry_run_of_anything_changes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn dry_run_and_real_request_are_refused_alike() {
-    let mut story = Scenario::start().await;
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
+    let mut story = Scenario::healthy().await;
     for (who, at) in [("ana", Some("2020-01-10T02:00:00Z")), ("stranger", None)] {
         for dry_run in [true, false] {
             let body = serde_json::json!({

@@ -1,22 +1,21 @@
 //! Tests of the commands and reports that a follower forwards to the leader.
 
 use super::sessions;
-use super::world::{EAST, WEST, World, person, worker};
+use super::world::{EAST, WEST, World, person, simulation, worker};
 use crate::access_denials;
-use crate::api::KnownVersions;
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::log::ReplicatedLog;
 use crate::peer_rpc::{ForwardError, PeerReply, PeerRequest, Propose, ask};
 use cryptorun_core::model::command::{Approve, Command, PauseScope, Report};
 use cryptorun_core::model::promotion::PromotionId;
-use cryptorun_core::model::report::{RegionReport, WorkerReport};
+use cryptorun_core::model::report::RegionReport;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::feature::COMMAND_ENCODING_SINCE;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
-    Accepted, ClusterStatus, LateReports, Problem, ReasonRequest, RenewRequest, SimulationRequest,
+    Accepted, ClusterStatus, LateReports, Problem, ReasonRequest, PauseRequest,
 };
 use cryptorun_platform::clock::Clock;
 use std::collections::BTreeMap;
@@ -65,9 +64,7 @@ async fn follower_fetches_member_progress_unless_the_read_is_stale() {
     let (leader, follower) = pair().await;
     leader.log.connect(&follower.log, false);
     let status = async |consistency: &str| {
-        let path = format!("/v1/cluster?consistency={consistency}");
-        let (_, status) = follower.json::<ClusterStatus>(&person("ana"), "GET", &path, "").await;
-        status
+        follower.get::<ClusterStatus>("ana", &format!("/v1/cluster?consistency={consistency}")).await
     };
     let asked = status("linearizable").await;
     let index = leader.log.machine().1;
@@ -101,11 +98,8 @@ async fn node_cannot_impersonate_the_controller_or_another_node() {
 #[tokio::test(start_paused = true)]
 async fn leader_rechecks_roles_of_forwarded_commands() {
     let (leader, follower) = pair().await;
-    let pause = Command::Pause(PauseScope {
-        scope: "warm/global".parse().unwrap(),
-        reason: "x".into(),
-        span: Millis::mins(1),
-    });
+    let scope = "warm/global".parse().unwrap();
+    let pause = Command::Pause(PauseScope { scope, reason: "x".into(), span: Millis::mins(1) });
     let reply = forward(&follower, person("stranger").actor, pause).await;
     assert!(matches!(reply, PeerReply::Failed(ForwardError::Refused { .. })), "{reply:?}");
     assert_eq!(leader.metrics.forwards_refused_total.get(["not_allowed"]), 1);
@@ -116,20 +110,14 @@ async fn forwarded_command_records_the_forwarding_node() {
     let (leader, follower) = pair().await;
     let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     let response = follower.send(&person("ana"), "POST", "/v1/pauses", body).await;
-    assert_eq!(response.status().as_u16(), 200);
+    assert_eq!(response.status(), 200);
     let entries = leader.log.audit(1, 10).await.unwrap();
     let pause = entries.iter().find(|entry| entry.action == "pause").unwrap();
     assert_eq!((pause.via, pause.actor.to_string().as_str()), (Some(2), "ana"));
     // Opening a worker's session is forwarded too.
-    let opened = follower
-        .send(
-            &worker(WEST),
-            "POST",
-            "/v1/sessions",
-            r#"{"boot":"00000000000000ab","addresses":{"api":"","data":""}}"#,
-        )
-        .await;
-    assert_eq!(opened.status().as_u16(), 200);
+    let body = r#"{"boot":"00000000000000ab","addresses":{"api":"","data":""}}"#;
+    let opened = follower.send(&worker(WEST), "POST", "/v1/sessions", body).await;
+    assert_eq!(opened.status(), 200);
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,15 +128,11 @@ async fn pending_renewal_is_resubmitted_when_the_leader_changes() {
     let next = World::node(3, "eu-west-1", leader.clock.clone(), 10_000);
     next.log.initialize(BTreeMap::new()).await.unwrap();
     catch_up(&leader, &next);
-    let renew = RenewRequest {
-        cluster: opened.renewed.cluster,
-        seq: opened.renewed.seq + 1,
-        report: WorkerReport::default(),
-    };
+    let renew = sessions::renewal(opened.renewed.cluster, opened.renewed.seq + 1);
     leader.log.set_commit_delay(Duration::from_secs(3600));
     let caller = worker(WEST);
     let renewal =
-        follower.api.renew(&caller, opened.renewed.session, renew, KnownVersions::default());
+        follower.renew(&caller, &opened.renewed.session, renew);
     let election = async {
         tokio::time::sleep(Duration::from_millis(700)).await;
         follower.log.connect(&next.log, true);
@@ -156,11 +140,7 @@ async fn pending_renewal_is_resubmitted_when_the_leader_changes() {
     let started = tokio::time::Instant::now();
     let (answer, ()) = tokio::join!(renewal, election);
     assert_eq!(answer.unwrap().renewed.seq, opened.renewed.seq + 1);
-    assert_eq!(
-        started.elapsed(),
-        Duration::from_millis(700),
-        "resubmitted before the first attempt timed out"
-    );
+    assert_eq!(started.elapsed(), Duration::from_millis(700), "resubmitted before a timeout");
 }
 
 #[tokio::test(start_paused = true)]
@@ -168,7 +148,7 @@ async fn approvals_are_redirected_to_the_leader() {
     let (_leader, follower) = pair().await;
     let response =
         follower.send(&person("ana"), "POST", "/v1/promotions/P-1/approve?x=1", "{}").await;
-    assert_eq!(response.status().as_u16(), 307);
+    assert_eq!(response.status(), 307);
     let to = response.headers()["location"].to_str().unwrap().to_owned();
     assert_eq!(to, "https://api-1.example:7400/v1/promotions/P-1/approve?x=1");
     let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
@@ -184,15 +164,10 @@ async fn approvals_are_redirected_to_the_leader() {
 #[tokio::test(start_paused = true)]
 async fn outcome_is_unknown_only_if_the_proposal_was_sent() {
     let (leader, follower) = pair().await;
-    let pause = |key: &'static str| {
-        let body = cryptorun_core::wire::PauseRequest {
-            tier: Tier::Warm,
-            group: "global".into(),
-            reason: "x".into(),
-            for_ms: 1000,
-        };
-        let api = follower.api.clone();
-        async move { api.pause(&person("ana"), Some(key), body).await }
+    let pause = async |key: &str| {
+        let (group, reason) = ("global".into(), "x".into());
+        let body = PauseRequest { tier: Tier::Warm, group, reason, for_ms: 1000 };
+        follower.api.pause(&person("ana"), Some(key), body).await
     };
     leader.log.lose_quorum(Some(Millis(1)));
     assert_eq!(pause("a").await.unwrap_err().status(), 504);
@@ -228,16 +203,8 @@ async fn late_reports_are_recorded_only_for_the_senders_region() {
     let line = HistoryLine { at: start + Millis::secs(3), what: LineBody::Report(own) };
     leader.api.deps().history.append(&line).unwrap();
     leader.clock.advance(Duration::from_secs(60));
-    let request = SimulationRequest {
-        tier: Tier::Warm,
-        group: "global".into(),
-        from: EAST.into(),
-        to: WEST.into(),
-        start,
-        end: start + Millis::secs(10),
-        policy: None,
-    };
-    let found = leader.api.simulate(&person("ana"), &request).await.unwrap();
+    let request = simulation(WEST, start, start + Millis::secs(10));
+    let found = leader.api.simulate(&request).await.unwrap();
     let expected = LateReports {
         region: WEST.into(),
         reports: 2,
@@ -255,13 +222,10 @@ async fn proposals_are_forwarded_in_both_encodings() {
             leader.raise_version().await;
             catch_up(&leader, &follower);
         }
-        assert_eq!(
-            follower.log.machine().0.has_cluster_version(COMMAND_ENCODING_SINCE),
-            version == 3
-        );
+        let uses_log_encoding = follower.log.machine().0.has_cluster_version(COMMAND_ENCODING_SINCE);
+        assert_eq!(uses_log_encoding, version == 3);
         let pause = r#"{"tier":"warm","reason":"new disks","for_ms":60000}"#;
-        let (status, _): (u16, Accepted) =
-            follower.json(&person("eve"), "POST", "/v1/pauses", pause).await;
+        let (status, _) = follower.post::<Accepted>("eve", "/v1/pauses", pause).await;
         assert_eq!(status, 200);
         let (machine, _) = leader.log.machine();
         assert!(machine.scopes().values().any(|scope| scope.pause.is_some()));
@@ -269,6 +233,6 @@ async fn proposals_are_forwarded_in_both_encodings() {
     let propose = Propose { actor: Actor::Node(2), request: None, command: Command::Tick };
     let bytes = propose.encode().unwrap();
     assert!(bytes.starts_with(&[2]) && bytes.ends_with(&[24, 0]), "{bytes:?}");
-    assert_eq!(PeerRequest::decode(&bytes), Ok(PeerRequest::Propose(Box::new(propose))));
+    assert_eq!(PeerRequest::decode(&bytes).unwrap(), PeerRequest::Propose(Box::new(propose)));
     assert!((0..bytes.len()).all(|end| PeerRequest::decode(&bytes[..end]).is_err()));
 }

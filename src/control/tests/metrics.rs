@@ -47,18 +47,11 @@ async fn counters_used_by_alerts_start_at_zero() {
 async fn steps_are_counted_from_the_start_of_the_process() {
     let mut story = Scenario::start().await;
     metrics::export(&story.world.api, &story.world.metrics);
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
+    story.advance(10).await;
     let begun = story.world.metrics.render();
-    story.silent = Some(EAST);
-    for _ in 0..75 {
-        story.advance_one_second().await;
-    }
+    story.lose_region(EAST, 75).await;
     story.approve_as_two_users(PromotionId(1)).await;
-    for _ in 0..60 {
-        story.advance_one_second().await;
-    }
+    story.advance(60).await;
     let (machine, _) = story.world.log.machine();
     let moved = &machine.promotions()[&PromotionId(1)];
     let over =

@@ -1,9 +1,9 @@
 //! Tests of notification delivery, escalation and status.
 
 use super::story::Scenario;
-use super::world::{EAST, World, person};
+use super::world::{EAST, World, driver, person};
 use crate::notifier;
-use cryptorun_core::model::notify::{Driver, Way};
+use cryptorun_core::model::notify::Way;
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::scope::Mode;
 use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, Status};
@@ -11,13 +11,8 @@ use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, 
 /// Makes the holder's region fail, and runs for `seconds` after the loss is detected, without any approval.
 async fn lose_holder_region(story: &mut Scenario, seconds: u64) {
     tokio::spawn(notifier::run(story.world.api.clone()));
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
-    story.silent = Some(EAST);
-    for _ in 0..62 + seconds {
-        story.advance_one_second().await;
-    }
+    story.advance(10).await;
+    story.lose_region(EAST, 62 + seconds).await;
 }
 
 /// Returns a cluster in which only one scope needs approval. With several, one page would cover all requests.
@@ -31,20 +26,17 @@ fn one_scope_to_approve() -> World {
 async fn a_lost_region_with_several_scopes_sends_one_page() {
     let mut story = Scenario::start().await;
     lose_holder_region(&mut story, 20).await;
-    let told = story.world.notification_sender.sent.lock().unwrap().clone();
+    let told = story.world.sent_notices();
     let pages: Vec<_> = told.iter().filter(|(_, notice)| notice.urgent).collect();
     assert_eq!(pages.len(), 1, "{pages:?}");
-    assert!(
-        pages[0].1.command.as_ref().unwrap().contains("region failover us-east-1"),
-        "{pages:?}"
-    );
-    let (_, request): (u16, PromotionStatus) =
-        story.world.json(&person("ana"), "GET", "/v1/promotions/P-1", "").await;
+    let command = pages[0].1.command.as_ref().unwrap();
+    assert!(command.contains("region failover us-east-1"), "{pages:?}");
+    let request: PromotionStatus = story.world.get("ana", "/v1/promotions/P-1").await;
     assert!(request.promotion.rung.is_some(), "the page starts the time of `on_silence`");
 }
 
 fn asked(story: &Scenario) -> Vec<(String, String)> {
-    let told = story.world.notification_sender.sent.lock().unwrap();
+    let told = story.world.sent_notices();
     let asked = told.iter().filter(|(_, notice)| notice.event == "asked");
     asked.map(|(driver, notice)| (driver.clone(), notice.subject.clone())).collect()
 }
@@ -55,26 +47,20 @@ async fn unanswered_request_notifies_each_escalation_level_once() {
     lose_holder_region(&mut story, 20).await;
     let pager = ("/bin/pager".to_owned(), "P-1".to_owned());
     assert_eq!(asked(&story), std::slice::from_ref(&pager));
-    let notice = story.world.notification_sender.sent.lock().unwrap()[0].1.clone();
+    let notice = story.world.sent_notices()[0].1.clone();
     assert_eq!(notice.command.as_deref(), Some("cryptorun replication approve P-1"));
     assert!(notice.text.contains("waits for 2 more people"), "{}", notice.text);
-    let told = story.world.notification_sender.sent.lock().unwrap().clone();
+    let told = story.world.sent_notices();
     let pages: Vec<_> = told.iter().filter(|(_, it)| it.urgent).map(|(_, it)| &it.alert).collect();
     assert_eq!(pages, [&notice.alert], "the request belongs to the region's page");
-    for _ in 0..300 {
-        story.advance_one_second().await;
-    }
+    story.advance(300).await;
     assert_eq!(asked(&story), [pager, ("/bin/phone".to_owned(), "P-1".to_owned())]);
-    let ana = person("ana");
-    let (_, seen): (u16, PromotionStatus) =
-        story.world.json(&ana, "GET", "/v1/promotions/P-1", "").await;
+    let seen: PromotionStatus = story.world.get("ana", "/v1/promotions/P-1").await;
     let rung: Vec<_> = seen.rung.iter().map(|receipt| receipt.call.driver.as_str()).collect();
     assert_eq!(rung, ["pager", "phone"]);
     story.approve_as_two_users(PromotionId(1)).await;
-    for _ in 0..60 {
-        story.advance_one_second().await;
-    }
-    let told = story.world.notification_sender.sent.lock().unwrap().clone();
+    story.advance(60).await;
+    let told = story.world.sent_notices();
     let ended: Vec<_> = told.iter().filter(|(_, notice)| notice.event == "ended").collect();
     assert_eq!(ended.len(), 1, "{told:?}");
     assert!(ended[0].1.text.ends_with(": done") && !ended[0].1.urgent, "{}", ended[0].1.text);
@@ -84,8 +70,7 @@ async fn unanswered_request_notifies_each_escalation_level_once() {
 async fn alertmanager_reminders_repeat_without_audit_entries() {
     let mut world = one_scope_to_approve();
     let way = Way::Alertmanager { url: "http://alerts.example".to_owned() };
-    let driver = Driver { way, bearer_file: None, may_refuse: false };
-    world.config.notify.drivers.insert("alerts".into(), driver);
+    world.config.notify.drivers.insert("alerts".into(), driver(way));
     world.config.notify.ladder[0].ring.push("alerts".into());
     let mut story = Scenario::on(world).await;
     lose_holder_region(&mut story, 20).await;
@@ -96,18 +81,14 @@ async fn alertmanager_reminders_repeat_without_audit_entries() {
     let before = notifications(&story);
     assert!(before > 0, "the first notification is audited as for any driver");
     story.world.notification_sender.reminded.lock().unwrap().clear();
-    for _ in 0..180 {
-        story.advance_one_second().await;
-    }
+    story.advance(180).await;
     let waits = "P-1 asked".to_owned();
     let told = std::mem::take(&mut *story.world.notification_sender.reminded.lock().unwrap());
     assert!((2..=4).contains(&told.len()), "once a minute: {told:?}");
     assert!(told.iter().all(|(active, _)| active.contains(&waits)), "{told:?}");
     assert_eq!(notifications(&story), before, "a reminder is not audited");
     story.approve_as_two_users(PromotionId(1)).await;
-    for _ in 0..90 {
-        story.advance_one_second().await;
-    }
+    story.advance(90).await;
     let told = std::mem::take(&mut *story.world.notification_sender.reminded.lock().unwrap());
     let (active, over) = told.last().unwrap();
     assert!(!active.contains(&waits) && over.contains(&waits), "{told:?}");
@@ -117,14 +98,11 @@ async fn alertmanager_reminders_repeat_without_audit_entries() {
 async fn traffic_driver_is_reminded_every_minute() {
     let mut world = World::empty();
     let way = Way::Command { argv: vec!["/bin/balancer".to_owned()] };
-    let driver = Driver { way, bearer_file: None, may_refuse: false };
-    world.config.traffic.insert("balancer".into(), driver);
+    world.config.traffic.insert("balancer".into(), driver(way));
     let mut story = Scenario::on(world).await;
     tokio::spawn(notifier::run(story.world.api.clone()));
-    for _ in 0..200 {
-        story.advance_one_second().await;
-    }
-    let told = story.world.notification_sender.sent.lock().unwrap().clone();
+    story.advance(200).await;
+    let told = story.world.sent_notices();
     let led: Vec<_> =
         told.iter().filter(|(_, it)| it.scope.as_deref() == Some("warm/global")).collect();
     assert!((4..=5).contains(&led.len()), "{told:?}");
@@ -140,11 +118,10 @@ async fn status_and_metrics_report_failed_notifications() {
     *story.world.notification_sender.failing.lock().unwrap() =
         Some("connection refused".to_owned());
     lose_holder_region(&mut story, 20).await;
-    let ben = person("ben");
-    let (_, status): (u16, Status) = story.world.json(&ben, "GET", "/v1/status", "").await;
+    let status: Status = story.world.get("ben", "/v1/status").await;
     let wanted = "pager could not be notified of us-east-1: connection refused";
     assert!(status.todo.iter().any(|line| line == wanted), "{:?}", status.todo);
-    let (_, notify): (u16, NotifyStatus) = story.world.json(&ben, "GET", "/v1/notify", "").await;
+    let notify: NotifyStatus = story.world.get("ben", "/v1/notify").await;
     let asked_of = notify.due.iter().filter(|due| due.notice.subject == "P-1").count();
     assert_eq!(asked_of, 2, "the next one is notified at once: {notify:?}");
     assert!(notify.receipts.iter().all(|receipt| receipt.failed.is_some()));
@@ -155,10 +132,8 @@ async fn status_and_metrics_report_failed_notifications() {
     assert!(page.contains("cryptorun_calls_failing{driver=\"pager\"} 2"), "{page}");
 
     *story.world.notification_sender.failing.lock().unwrap() = None;
-    for _ in 0..60 {
-        story.advance_one_second().await;
-    }
-    let (_, notify): (u16, NotifyStatus) = story.world.json(&ben, "GET", "/v1/notify", "").await;
+    story.advance(60).await;
+    let notify: NotifyStatus = story.world.get("ben", "/v1/notify").await;
     assert_eq!(notify.due, [], "{notify:?}");
     let last = notify.drivers[0].last.clone().unwrap();
     assert!(last.failed.is_none() && last.tries > 1, "{last:?}");
@@ -168,34 +143,28 @@ async fn status_and_metrics_report_failed_notifications() {
 async fn driver_tests_need_an_operator_and_are_audited() {
     let world = World::initialized().await;
     world.raise_version().await;
-    let ana = person("ana");
     let path = "/v1/notify/test";
-    let (status, tried): (u16, Vec<DriverTried>) = world.json(&ana, "POST", path, "").await;
+    let (status, tried) = world.post::<Vec<DriverTried>>("ana", path, "").await;
     assert_eq!((status, tried.len()), (200, 2));
     assert!(tried.iter().all(|driver| driver.failed.is_none()), "{tried:?}");
     *world.notification_sender.failing.lock().unwrap() = Some("gone".to_owned());
     let body = r#"{"driver":"phone"}"#;
-    let (_, tried): (u16, Vec<DriverTried>) = world.json(&ana, "POST", path, body).await;
+    let (_, tried) = world.post::<Vec<DriverTried>>("ana", path, body).await;
     assert_eq!(tried.len(), 1);
     assert_eq!((tried[0].driver.as_str(), tried[0].failed.as_deref()), ("phone", Some("gone")));
-    let notifications: Vec<String> = {
-        let (machine, _) = world.log.machine();
-        let notifications = machine.audit().values().filter(|entry| entry.action == "ring");
-        notifications
-            .map(|entry| format!("{} {} {}", entry.actor, entry.subject, entry.detail))
-            .collect()
-    };
+    let (machine, _) = world.log.machine();
+    let entries = machine.audit().values().filter(|entry| entry.action == "ring");
+    let notifications: Vec<_> = entries.map(|it| format!("{} {} {}", it.actor, it.subject, it.detail)).collect();
     assert_eq!(notifications.len(), 3, "{notifications:?}");
     assert_eq!(notifications[2], "ana notify test: phone (command) did not take it: gone");
-    let told = world.notification_sender.sent.lock().unwrap().len();
-    let (status, problem): (u16, Problem) =
-        world.json(&ana, "POST", path, r#"{"driver":"drum"}"#).await;
+    let told = world.sent_notices().len();
+    let (status, problem) = world.post::<Problem>("ana", path, r#"{"driver":"drum"}"#).await;
     assert_eq!(status, 400);
     assert!(problem.detail.contains("known: pager, phone"), "{}", problem.detail);
     let stranger = person("stranger");
-    assert_eq!(world.send(&stranger, "POST", path, "").await.status().as_u16(), 403);
+    assert_eq!(world.send(&stranger, "POST", path, "").await.status(), 403);
     assert_eq!(
-        world.notification_sender.sent.lock().unwrap().len(),
+        world.sent_notices().len(),
         told,
         "a rejected test sends no notification"
     );

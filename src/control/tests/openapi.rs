@@ -10,6 +10,7 @@ use crate::http::{ROUTES, Route};
 use cryptorun_core::model::audit::{Proof, Signed};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::reconcile::Reconciliation;
 use cryptorun_core::model::record::{Request, Review};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
@@ -26,12 +27,24 @@ const READ_ONLY_POSTS: [&str; 3] = ["/v1/simulations", "/v1/notify/test", "/v1/c
 /// The schemas collected so far, by name.
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
+/// Adds a type's schema to the collected ones, and returns a reference to it.
+type AddSchema = fn(&mut Schemas) -> Value;
+
+/// A query parameter's name, whether it is required, and its description.
+type QueryParameter = (&'static str, bool, &'static str);
+
 /// A route's query parameters, request body and response.
 struct RouteSchema {
-    query: &'static [(&'static str, bool, &'static str)],
-    body: Option<fn(&mut Schemas) -> Value>,
-    response: fn(&mut Schemas) -> Value,
+    query: &'static [QueryParameter],
+    body: Option<AddSchema>,
+    response: AddSchema,
     status: &'static str,
+}
+
+impl RouteSchema {
+    fn with_query(self, query: &'static [QueryParameter]) -> Self {
+        Self { query, ..self }
+    }
 }
 
 /// Adds the schema of `T` to `schemas`, and returns a `$ref` to it.
@@ -60,45 +73,45 @@ fn created(schemas: &mut Schemas) -> Value {
     json!({ "oneOf": [of::<wire::DryRun>(schemas), of::<wire::Accepted>(schemas)] })
 }
 
-const READ: &[(&str, bool, &str)] = &[
+const READ: &[QueryParameter] = &[
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
     ("wait_index", false, "wait until this node has applied this log index"),
 ];
-const EXPLAIN: &[(&str, bool, &str)] = &[
+const EXPLAIN: &[QueryParameter] = &[
     ("tier", true, "`hot`, `warm` or `cold`"),
     ("group", false, "default: `global`"),
     ("target", true, "a region, by name or alias"),
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
     ("wait_index", false, "wait until this node has applied this log index"),
 ];
-const REFUSALS: &[(&str, bool, &str)] = &[
+const REFUSALS: &[QueryParameter] = &[
     ("tier", true, "`hot`, `warm` or `cold`"),
     ("group", false, "default: `global`"),
     ("since", false, "as `2025-01-01T00:00:00Z`; default: one day before `until`"),
     ("until", false, "the end of the window; default: now"),
 ];
-const WINDOW: &[(&str, bool, &str)] = &[
+const WINDOW: &[QueryParameter] = &[
     ("since", true, "the earliest time, as `2025-01-01T00:00:00Z`"),
     ("until", true, "the latest time"),
 ];
-const RENEW: &[(&str, bool, &str)] = &[
+const RENEW: &[QueryParameter] = &[
     ("directed", false, "`directed` from the previous response; unchanged directives are omitted"),
     ("people", false, "the version of `people` from the previous response"),
 ];
-const SCOPE: &[(&str, bool, &str)] =
+const SCOPE: &[QueryParameter] =
     &[("tier", true, "`hot`, `warm` or `cold`"), ("group", false, "default: `global`")];
-const WATCH: &[(&str, bool, &str)] = &[(
+const WATCH: &[QueryParameter] = &[(
     "watch_from",
     false,
     "resume after this index; without it, the stream starts with the full state",
 )];
-const JOURNAL: &[(&str, bool, &str)] = &[
+const JOURNAL: &[QueryParameter] = &[
     ("scope", true, "such as `warm/global`"),
     ("region", false, "the sink's region; default: this node's"),
 ];
-const BACKUP: &[(&str, bool, &str)] =
+const BACKUP: &[QueryParameter] =
     &[("alone", false, "back up this node alone, including uncommitted entries; needs no quorum")];
-const AUDIT: &[(&str, bool, &str)] = &[
+const AUDIT: &[QueryParameter] = &[
     ("from", false, "the first sequence number; default: the newest page"),
     ("limit", false, "the page size, at most 1000"),
     ("by", false, "filter by actor: `ana`, `worker w1`, `the controller`"),
@@ -111,65 +124,63 @@ const AUDIT: &[(&str, bool, &str)] = &[
 
 fn shape(method: &str, path: &str) -> Option<RouteSchema> {
     let read = |response| RouteSchema { query: READ, body: None, response, status: "200" };
-    let change =
-        |body| RouteSchema { query: &[], body, response: of::<wire::Accepted>, status: "200" };
-    let reason_body: Option<fn(&mut Schemas) -> Value> = Some(of::<wire::ReasonRequest>);
+    let no_body = || read(of::<wire::Accepted>).with_query(&[]);
+    let change = |body: AddSchema| RouteSchema { body: Some(body), ..no_body() };
+    let exchange = |body: AddSchema, response| RouteSchema { response, ..change(body) };
     Some(match (method, path) {
         ("get", "/v1/status") => read(of::<wire::Status>),
         ("get", "/v1/scopes") => read(list::<wire::ScopeStatus>),
         ("get", "/v1/scopes/{tier}/{group}") => read(of::<wire::ScopeStatus>),
         ("get", "/v1/regions") => read(list::<wire::RegionStatus>),
         ("get", "/v1/regions/{region}/drain") => read(of::<wire::DrainStatus>),
-        ("post", "/v1/regions/{region}/drain") => change(Some(of::<wire::DrainRequest>)),
-        ("delete", "/v1/regions/{region}/drain") => change(None),
+        ("post", "/v1/regions/{region}/drain") => change(of::<wire::DrainRequest>),
+        ("delete", "/v1/regions/{region}/drain") => no_body(),
         ("get", "/v1/regions/{region}/failover") => read(of::<wire::RegionFailover>),
         ("post", "/v1/regions/{region}/failover") => {
-            change(Some(of::<wire::RegionFailoverRequest>))
+            change(of::<wire::RegionFailoverRequest>)
         }
         ("get", "/v1/sessions") => read(list::<wire::SessionStatus>),
-        ("post", "/v1/sessions") => RouteSchema {
-            response: of::<wire::SessionOpened>,
-            ..change(Some(of::<wire::OpenSessionRequest>))
-        },
+        ("post", "/v1/sessions") => exchange(of::<wire::OpenSessionRequest>, of::<wire::SessionOpened>),
         ("post", "/v1/sessions/{id}/renew") => {
-            let change = change(Some(of::<wire::RenewRequest>));
-            RouteSchema { query: RENEW, response: of::<wire::RenewAnswer>, ..change }
+            exchange(of::<wire::RenewRequest>, of::<wire::RenewAnswer>).with_query(RENEW)
         }
-        ("post", "/v1/sessions/{id}/comparisons") => change(Some(of::<ComparedTrades>)),
+        ("post", "/v1/sessions/{id}/comparisons") => change(of::<ComparedTrades>),
         ("post", "/v1/sessions/{id}/acts") => {
-            change(Some(of::<cryptorun_core::model::data_act::DataAct>))
+            change(of::<DataAct>)
         }
-        ("post", "/v1/sessions/{id}/release") => change(Some(of::<wire::ReleaseRequest>)),
-        ("post", "/v1/sessions/{id}/handover") => change(Some(of::<wire::HandoverRequest>)),
-        ("delete", "/v1/sessions/{id}") => change(None),
-        ("get", "/v1/sessions/{id}/directives") => RouteSchema { query: &[], ..read(events) },
-        ("get", "/v1/leases") => RouteSchema { query: WATCH, ..read(events) },
+        ("post", "/v1/sessions/{id}/release") => change(of::<wire::ReleaseRequest>),
+        ("post", "/v1/sessions/{id}/handover") => change(of::<wire::HandoverRequest>),
+        ("delete", "/v1/sessions/{id}") => no_body(),
+        ("get", "/v1/sessions/{id}/directives") => read(events).with_query(&[]),
+        ("get", "/v1/leases") => read(events).with_query(WATCH),
         ("post", "/v1/promotions") => {
-            RouteSchema { response: created, ..change(Some(of::<wire::PromotionRequest>)) }
+            exchange(of::<wire::PromotionRequest>, created)
         }
         ("get", "/v1/promotions") => read(list::<wire::PromotionStatus>),
         ("get", "/v1/promotions/{id}") => read(of::<wire::PromotionStatus>),
-        ("post", "/v1/promotions/{id}/approve" | "/v1/promotions/{id}/deny") => change(reason_body),
-        ("post", "/v1/promotions/{id}/cancel") => change(reason_body),
-        ("post", "/v1/promotions/{id}/break-glass" | "/v1/promotions/{id}/review") => {
-            change(reason_body)
-        }
-        ("post", "/v1/pauses") => change(Some(of::<wire::PauseRequest>)),
-        ("delete", "/v1/pauses") => RouteSchema { query: SCOPE, ..change(None) },
-        ("post", "/v1/simulations") => RouteSchema {
-            response: of::<wire::Simulation>,
-            ..change(Some(of::<wire::SimulationRequest>))
-        },
-        ("get", "/v1/incident") => RouteSchema { query: WINDOW, ..read(of::<wire::Incident>) },
+        (
+            "post",
+            "/v1/promotions/{id}/approve"
+            | "/v1/promotions/{id}/deny"
+            | "/v1/promotions/{id}/cancel"
+            | "/v1/promotions/{id}/break-glass"
+            | "/v1/promotions/{id}/review"
+            | "/v1/reviews/{id}/claim"
+            | "/v1/reviews/{id}/decide"
+            | "/v1/rules/{id}/approve"
+            | "/v1/rules/{id}/deny"
+            | "/v1/rules/{id}/cancel",
+        ) => change(of::<wire::ReasonRequest>),
+        ("post", "/v1/pauses") => change(of::<wire::PauseRequest>),
+        ("delete", "/v1/pauses") => no_body().with_query(SCOPE),
+        ("post", "/v1/simulations") => exchange(of::<wire::SimulationRequest>, of::<wire::Simulation>),
+        ("get", "/v1/incident") => read(of::<wire::Incident>).with_query(WINDOW),
         ("get", "/v1/requests/{key}") => read(of::<Request>),
-        ("get", "/v1/refusals") => RouteSchema { query: REFUSALS, ..read(of::<wire::Refusals>) },
-        ("get", "/v1/explain") => RouteSchema { query: EXPLAIN, ..read(of::<wire::Explanation>) },
+        ("get", "/v1/refusals") => read(of::<wire::Refusals>).with_query(REFUSALS),
+        ("get", "/v1/explain") => read(of::<wire::Explanation>).with_query(EXPLAIN),
         ("get", "/v1/notify") => read(of::<wire::NotifyStatus>),
-        ("post", "/v1/notify/test") => RouteSchema {
-            response: list::<wire::DriverTried>,
-            ..change(Some(of::<wire::NotifyTestRequest>))
-        },
-        ("get", "/v1/audit") => RouteSchema { query: AUDIT, ..read(of::<wire::AuditPage>) },
+        ("post", "/v1/notify/test") => exchange(of::<wire::NotifyTestRequest>, list::<wire::DriverTried>),
+        ("get", "/v1/audit") => read(of::<wire::AuditPage>).with_query(AUDIT),
         ("get", "/v1/audit/verify") => read(of::<wire::AuditVerdict>),
         ("get", "/v1/audit/checkpoint") => read(of::<Signed>),
         ("get", "/v1/audit/{seq}/proof") => read(of::<Proof>),
@@ -177,38 +188,34 @@ fn shape(method: &str, path: &str) -> Option<RouteSchema> {
             RouteSchema { query: JOURNAL, body: None, response: of::<wire::Problem>, status: "307" }
         }
         ("get", "/v1/cluster") => read(of::<wire::ClusterStatus>),
-        ("post", "/v1/cluster/init") => change(Some(of::<wire::InitRequest>)),
-        ("post", "/v1/cluster/transfer-leader") => change(Some(of::<wire::TransferRequest>)),
-        ("post", "/v1/cluster/members") => change(Some(of::<wire::AddMemberRequest>)),
-        ("delete", "/v1/cluster/members/{node}") => change(None),
-        ("get", "/v1/cluster/node") => RouteSchema { query: &[], ..read(of::<wire::NodeStatus>) },
+        ("post", "/v1/cluster/init") => change(of::<wire::InitRequest>),
+        ("post", "/v1/cluster/transfer-leader") => change(of::<wire::TransferRequest>),
+        ("post", "/v1/cluster/members") => change(of::<wire::AddMemberRequest>),
+        ("delete", "/v1/cluster/members/{node}") => no_body(),
+        ("get", "/v1/cluster/node") => read(of::<wire::NodeStatus>).with_query(&[]),
         ("get", "/v1/cluster/certs") => {
-            RouteSchema { query: &[], ..read(list::<wire::NodeCredentials>) }
+            read(list::<wire::NodeCredentials>).with_query(&[])
         }
-        ("get", "/v1/certs") => RouteSchema { query: &[], ..read(of::<wire::Credentials>) },
-        ("get", "/v1/cluster/nodes") => RouteSchema { query: &[], ..read(list::<wire::NodeSeen>) },
-        ("post", "/v1/cluster/snapshot") => change(None),
-        ("post", "/v1/cluster/preference") => change(Some(of::<wire::PreferenceRequest>)),
-        ("get", "/v1/cluster/backup") => RouteSchema { query: BACKUP, ..read(of::<wire::Backup>) },
-        ("post", "/v1/cluster/restore") => change(Some(of::<wire::RestoreRequest>)),
-        ("post", "/v1/cluster/restore/parts") => change(Some(of::<wire::RestorePartRequest>)),
-        ("post", "/v1/cluster/restore/finish") => change(Some(of::<wire::RestoreFinishRequest>)),
+        ("get", "/v1/certs") => read(of::<wire::Credentials>).with_query(&[]),
+        ("get", "/v1/cluster/nodes") => read(list::<wire::NodeSeen>).with_query(&[]),
+        ("post", "/v1/cluster/snapshot") => no_body(),
+        ("post", "/v1/cluster/preference") => change(of::<wire::PreferenceRequest>),
+        ("get", "/v1/cluster/backup") => read(of::<wire::Backup>).with_query(BACKUP),
+        ("post", "/v1/cluster/restore") => change(of::<wire::RestoreRequest>),
+        ("post", "/v1/cluster/restore/parts") => change(of::<wire::RestorePartRequest>),
+        ("post", "/v1/cluster/restore/finish") => change(of::<wire::RestoreFinishRequest>),
         ("get", "/v1/reviews") => read(list::<Review>),
-        ("post", "/v1/reviews/{id}/claim" | "/v1/reviews/{id}/decide") => change(reason_body),
         ("get", "/v1/reconciliations") => read(list::<Reconciliation>),
-        ("post", "/v1/reconciliations") => change(Some(of::<wire::ReconcileRequest>)),
+        ("post", "/v1/reconciliations") => change(of::<wire::ReconcileRequest>),
         ("get", "/v1/config") => read(of::<ClusterConfig>),
         ("post", "/v1/config/diff") => {
-            RouteSchema { response: list::<Edit>, ..change(Some(of::<ClusterConfig>)) }
+            exchange(of::<ClusterConfig>, list::<Edit>)
         }
         ("get", "/v1/rules") => read(list::<wire::RuleStatus>),
         ("get", "/v1/rules/{id}") => read(of::<wire::RuleStatus>),
-        ("post", "/v1/rules") => change(Some(of::<wire::RuleRequest>)),
-        ("post", "/v1/rules/{id}/approve" | "/v1/rules/{id}/deny" | "/v1/rules/{id}/cancel") => {
-            change(reason_body)
-        }
-        ("get", "/v1/whoami") => RouteSchema { query: &[], ..read(of::<wire::WhoAmI>) },
-        ("get", "/v1/openapi.json") => RouteSchema { query: &[], ..read(anything) },
+        ("post", "/v1/rules") => change(of::<wire::RuleRequest>),
+        ("get", "/v1/whoami") => read(of::<wire::WhoAmI>).with_query(&[]),
+        ("get", "/v1/openapi.json") => read(anything).with_query(&[]),
         _ => return None,
     })
 }
@@ -320,7 +327,7 @@ fn operation(route: &Route, shape: &RouteSchema, problem: &Value, schemas: &mut 
 /// Returns an id such as `post_promotions_id_approve`.
 fn operation_id(route: &Route) -> String {
     let words = route.path.split(['/', '-', '.']).filter(|part| !part.is_empty() && *part != "v1");
-    let words: Vec<&str> = words.map(|reason_body| reason_body.trim_matches(['{', '}'])).collect();
+    let words: Vec<&str> = words.map(|word| word.trim_matches(['{', '}'])).collect();
     format!("{}_{}", route.method, words.join("_"))
 }
 

@@ -10,13 +10,14 @@ use cryptorun_core::wire::{
 };
 use std::time::Duration;
 
+const PAUSE: &str = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
+
 #[tokio::test(start_paused = true)]
 async fn dry_run_is_the_default_and_changes_nothing() {
     let world = World::initialized().await;
     let before = world.log.machine();
     let body = r#"{"tier":"warm","to":"us-west","from":"us-east"}"#;
-    let (status, dry): (u16, DryRun) =
-        world.json(&person("ana"), "POST", "/v1/promotions", body).await;
+    let (status, dry) = world.post::<DryRun>("ana", "/v1/promotions", body).await;
     assert_eq!(status, 200);
     assert!(!dry.executed);
     assert_eq!(dry.plan.to.as_str(), "us-west-2");
@@ -29,16 +30,12 @@ async fn dry_run_is_the_default_and_changes_nothing() {
 async fn wrong_source_region_is_refused_naming_the_actual_holder() {
     let world = World::initialized().await;
     let body = r#"{"kind":"failover","tier":"warm","to":"us-west","from":"eu-central","dry_run":false,"reason":"x"}"#;
-    let (status, problem): (u16, Problem) =
-        world.json(&person("ana"), "POST", "/v1/promotions", body).await;
+    let (status, problem) = world.post::<Problem>("ana", "/v1/promotions", body).await;
     assert_eq!(status, 409);
-    assert!(
-        problem.detail.contains("eu-west-1 does not hold warm/global; us-east-1 does"),
-        "{problem:?}"
-    );
+    let cause = "eu-west-1 does not hold warm/global; us-east-1 does";
+    assert!(problem.detail.contains(cause), "{problem:?}");
     let dry = body.replace("false", "true");
-    let (status, dry): (u16, DryRun) =
-        world.json(&person("ana"), "POST", "/v1/promotions", &dry).await;
+    let (status, dry) = world.post::<DryRun>("ana", "/v1/promotions", &dry).await;
     assert_eq!(status, 200);
     assert!(dry.refusal.unwrap().contains("us-east-1 does"));
 }
@@ -65,7 +62,7 @@ async fn idempotency_key_applies_once_and_rejects_a_different_body() {
     assert_eq!(known.answer, Ok(Outcome::Done));
     // A user cannot see another user's idempotency key.
     assert_eq!(
-        world.send(&person("ben"), "GET", "/v1/requests/k-1", "").await.status().as_u16(),
+        world.send(&person("ben"), "GET", "/v1/requests/k-1", "").await.status(),
         404
     );
     assert_eq!(world.api.pause(&ana, Some("a b"), pause(1)).await.unwrap_err().status(), 400);
@@ -75,15 +72,14 @@ async fn idempotency_key_applies_once_and_rejects_a_different_body() {
 async fn pause_appears_in_status_and_can_be_ended() {
     let world = World::initialized().await;
     let ana = person("ana");
-    let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
-    let (_, accepted): (u16, Accepted) = world.json(&ana, "POST", "/v1/pauses", body).await;
+    let (_, accepted) = world.post::<Accepted>("ana", "/v1/pauses", PAUSE).await;
     let path = format!("/v1/status?wait_index={}", accepted.index);
-    let (_, status): (u16, Status) = world.json(&ana, "GET", &path, "").await;
+    let status: Status = world.get("ana", &path).await;
     let scope = status.scopes.iter().find(|s| s.scope.group == "global").unwrap();
     assert_eq!(scope.pause.as_ref().unwrap().owner, "ana");
     let ended = world.send(&ana, "DELETE", "/v1/pauses?tier=warm", "").await;
-    assert_eq!(ended.status().as_u16(), 200);
-    assert_eq!(world.send(&ana, "DELETE", "/v1/pauses?tier=warm", "").await.status().as_u16(), 400);
+    assert_eq!(ended.status(), 200);
+    assert_eq!(world.send(&ana, "DELETE", "/v1/pauses?tier=warm", "").await.status(), 400);
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,13 +109,12 @@ async fn explain_lists_blocking_conditions() {
 async fn the_audit_pages_and_verifies() {
     let world = World::initialized().await;
     let ana = person("ana");
-    let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     for _ in 0..3 {
-        world.send(&ana, "POST", "/v1/pauses", body).await;
+        world.send(&ana, "POST", "/v1/pauses", PAUSE).await;
     }
-    let (_, page): (u16, AuditPage) = world.json(&ana, "GET", "/v1/audit?from=2&limit=2", "").await;
+    let page: AuditPage = world.get("ana", "/v1/audit?from=2&limit=2").await;
     assert_eq!(page.entries.iter().map(|e| e.seq).collect::<Vec<_>>(), [2, 3]);
-    let (_, verdict): (u16, AuditVerdict) = world.json(&ana, "GET", "/v1/audit/verify", "").await;
+    let verdict: AuditVerdict = world.get("ana", "/v1/audit/verify").await;
     assert_eq!((verdict.checked, verdict.broken_at), (4, None));
 }
 
@@ -128,39 +123,33 @@ async fn the_audit_pages_and_verifies() {
 async fn expired_audit_entries_are_pruned_and_the_rest_verifies() {
     let world = World::initialized().await;
     let ana = person("ana");
-    let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     let day = Duration::from_secs(24 * 3600);
     let pages = async || {
-        let (_, page): (u16, AuditPage) = world.json(&ana, "GET", "/v1/audit?from=1", "").await;
-        let (_, verdict): (u16, AuditVerdict) =
-            world.json(&ana, "GET", "/v1/audit/verify", "").await;
+        let page: AuditPage = world.get("ana", "/v1/audit?from=1").await;
+        let verdict: AuditVerdict = world.get("ana", "/v1/audit/verify").await;
         (page, verdict)
     };
     for _ in 0..24 {
         world.clock.advance(day * 30);
-        world.send(&ana, "POST", "/v1/pauses", body).await;
+        world.send(&ana, "POST", "/v1/pauses", PAUSE).await;
     }
     let (page, verdict) = pages().await;
     assert_eq!((page.start.seq, page.entries[0].seq), (0, 1), "no entry is two years old");
     assert_eq!(verdict.broken_at, None);
     for _ in 0..6 {
         world.clock.advance(day * 30);
-        world.send(&ana, "POST", "/v1/pauses", body).await;
+        world.send(&ana, "POST", "/v1/pauses", PAUSE).await;
     }
     let (page, verdict) = pages().await;
     let first = &page.entries[0];
     assert_eq!(first.seq, page.start.seq + 1);
     let age = page.entries.last().unwrap().at.log.since(first.at.log);
-    assert!(
-        Millis::days(730) <= age && age <= Millis::days(730 + 61),
-        "{} days",
-        age.0 / 86_400_000
-    );
+    assert!((Millis::days(730)..=Millis::days(730 + 61)).contains(&age), "{age}");
     assert_eq!((verdict.broken_at, verdict.start), (None, page.start));
     assert_eq!(verdict.checked, page.end.seq - page.start.seq);
     // A search from the pruned entry 1 does not stop at a gap.
     let path = "/v1/audit?from=1&about=warm/global";
-    let (_, found): (u16, AuditPage) = world.json(&ana, "GET", path, "").await;
+    let found: AuditPage = world.get("ana", path).await;
     assert_eq!(found.through, Some(page.end.seq));
 }
 
@@ -168,9 +157,8 @@ async fn expired_audit_entries_are_pruned_and_the_rest_verifies() {
 async fn audit_log_is_filtered_by_actor_subject_and_time() {
     let world = World::initialized().await;
     let ana = person("ana");
-    let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     for who in ["ana", "ben", "ana"] {
-        world.send(&person(who), "POST", "/v1/pauses", body).await;
+        world.send(&person(who), "POST", "/v1/pauses", PAUSE).await;
     }
     let ask = async |query: &str| {
         let path = format!("/v1/audit?{query}");
@@ -180,11 +168,8 @@ async fn audit_log_is_filtered_by_actor_subject_and_time() {
     };
     assert_eq!(ask("by=ana&about=warm/global").await, (vec![2, 4], Some(4)));
     assert_eq!(ask("by=ben").await, (vec![3], Some(4)));
-    assert_eq!(
-        ask("by=ana&about=warm/global&limit=1").await,
-        (vec![2], Some(2)),
-        "reports where it stopped"
-    );
+    let limited = ask("by=ana&about=warm/global&limit=1").await;
+    assert_eq!(limited, (vec![2], Some(2)), "reports where it stopped");
     assert_eq!(ask("by=ana&about=warm/global&from=3").await, (vec![4], Some(4)));
     assert_eq!(ask("about=P-7").await, (vec![], Some(4)), "reports that it scanned every entry");
     assert_eq!(ask("about=P-7&from=9").await, (vec![], Some(8)), "past the end");

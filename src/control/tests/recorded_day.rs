@@ -1,13 +1,13 @@
 //! Records a full day of three regions second by second, and replays it.
 
-use super::story::{EU, Scenario, warm};
-use super::world::{EAST, WEST, World, person};
+use super::story::{EU, Scenario};
+use super::world::{EAST, WEST, World, simulation};
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::report::RegionReport;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::time::Millis;
-use cryptorun_core::wire::{PromotionStatus, SimulationRequest};
+use cryptorun_core::wire::PromotionStatus;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::RealDisk;
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ async fn full_day_of_history_is_replayed() {
         if second % 2 == 0 {
             story.world.api.deps().history.append(&own_report(&story)).unwrap();
         }
-        story.advance_one_second().await;
+        story.advance(1).await;
     }
     let end = story.world.clock.wall();
     assert!(end >= start + Millis::secs(DAY_S));
@@ -58,18 +58,10 @@ async fn full_day_of_history_is_replayed() {
         .map(|file| file.unwrap().metadata().unwrap().len())
         .sum();
     let path = "/v1/promotions/P-1";
-    let (_, done): (u16, PromotionStatus) = story.world.json(&person("ana"), "GET", path, "").await;
-    let request = SimulationRequest {
-        tier: warm().tier,
-        group: "global".into(),
-        from: EAST.into(),
-        to: done.promotion.to.to_string(),
-        start,
-        end,
-        policy: None,
-    };
+    let done: PromotionStatus = story.world.get("ana", path).await;
+    let request = simulation(done.promotion.to.as_str(), start, end);
     let begun = Instant::now();
-    let found = story.world.api.simulate(&person("ana"), &request).await.unwrap();
+    let found = story.world.api.simulate(&request).await.unwrap();
     let took = begun.elapsed();
     println!(
         "{} MB of 24 h: {} reports, {} moments, replayed in {:.2} s",

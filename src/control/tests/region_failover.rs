@@ -1,7 +1,7 @@
 //! Tests that one request per approver fails over all scopes of a lost region.
 
 use super::story::{Scenario, warm};
-use super::world::{EAST, person};
+use super::world::{EAST};
 use cryptorun_core::controller::region_failover::FailoverTarget;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{RegionFailover, RegionFailoverRequest};
@@ -9,14 +9,9 @@ use serde_json::Value;
 
 const PATH: &str = "/v1/regions/us-east/failover";
 
-async fn advance_seconds(story: &mut Scenario, seconds: u32) {
-    for _ in 0..seconds {
-        story.advance_one_second().await;
-    }
-}
 
 async fn plan(story: &Scenario) -> RegionFailover {
-    story.world.json(&person("ana"), "GET", PATH, "").await.1
+    story.world.get("ana", PATH).await
 }
 
 fn target(plan: &mut RegionFailover) -> &mut FailoverTarget {
@@ -26,21 +21,17 @@ fn target(plan: &mut RegionFailover) -> &mut FailoverTarget {
 async fn approve(story: &Scenario, user: &str, plan: &RegionFailover) -> (u16, Value) {
     let request =
         RegionFailoverRequest { scopes: plan.scopes.clone(), reason: "power failure".to_owned() };
-    story.world.json(&person(user), "POST", PATH, &serde_json::to_string(&request).unwrap()).await
+    story.world.post(user, PATH, &serde_json::to_string(&request).unwrap()).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_users_fail_a_region_over_and_each_counts_once() {
-    let mut story = Scenario::start().await;
-    advance_seconds(&mut story, 10).await;
+    let mut story = Scenario::healthy().await;
     let healthy = plan(&story).await;
-    assert!(
-        healthy.scopes.iter().any(|it| it.scope == warm() && !it.blockers.is_empty()),
-        "{healthy:?}"
-    );
+    let mut blocked = healthy.scopes.iter().filter(|it| !it.blockers.is_empty());
+    assert!(blocked.any(|it| it.scope == warm()), "{healthy:?}");
 
-    story.silent = Some(EAST);
-    advance_seconds(&mut story, 75).await;
+    story.lose_region(EAST, 75).await;
     let mut shown = plan(&story).await;
     let mut outdated = shown.clone();
     target(&mut outdated).plan = Hash::of(b"another plan");
@@ -52,7 +43,7 @@ async fn two_users_fail_a_region_over_and_each_counts_once() {
         assert_eq!(target(&mut plan(&story).await).approvals_missing, 1);
     }
     assert_eq!(approve(&story, "ben", &shown).await.0, 200);
-    advance_seconds(&mut story, 20).await;
+    story.advance(20).await;
     let assigned =
         story.world.api.read_machine(|machine, _| machine.scopes()[&warm()].assigned.clone());
     assert_eq!(assigned, target(&mut shown).to);

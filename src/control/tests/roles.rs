@@ -4,22 +4,18 @@ use super::openapi::examples;
 use super::world::{EAST, World, caller, config, person, worker};
 use crate::caller::{Caller, Permission};
 use crate::http::{ROUTES, route};
-use crate::log::{Proposal, ReplicatedLog};
-use crate::problem::ApiError;
-use cryptorun_core::model::command::{Command, Found};
-use cryptorun_core::model::config::ClusterId;
+use crate::problem::{ApiResult};
+use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::model::users::{Grant, Person, Role};
-use cryptorun_core::wire::{Accepted, AddMemberRequest, Problem};
-use std::collections::BTreeMap;
+use cryptorun_core::model::users::{Actor, Grant, Person, Role};
+use cryptorun_core::wire::{Accepted, AddMemberRequest, ClusterStatus, Problem};
 
 /// Returns a valid body for a route, so that a parse error cannot hide the result of the role check.
 fn body(path: &str) -> String {
     let hash = "0".repeat(64);
     match path {
         "/v1/sessions/{id}/renew" => {
-            let report =
-                serde_json::to_string(&cryptorun_core::model::report::WorkerReport::default());
+            let report = serde_json::to_string(&WorkerReport::default());
             format!(r#"{{"cluster":"{:032x}","seq":1,"report":{}}}"#, 7, report.unwrap())
         }
         "/v1/cluster/init" => serde_json::to_string(&World::init_request()).unwrap(),
@@ -50,7 +46,7 @@ fn example_path(path: &str) -> String {
 }
 
 fn is_permitted(who: &Caller, role: Option<Role>, need: Permission) -> bool {
-    let worker = matches!(who.actor, cryptorun_core::model::users::Actor::Worker(_));
+    let worker = matches!(who.actor, Actor::Worker(_));
     match need {
         Permission::Any => true,
         // These requests are about a worker's session.
@@ -85,20 +81,11 @@ async fn every_route_admits_exactly_its_required_role() {
             let path = example_path(route.path);
             let response =
                 world.send(&who, &route.method.to_uppercase(), &path, &body(route.path)).await;
-            let forbidden = response.status().as_u16() == 403;
-            assert_eq!(
-                !forbidden,
-                match bootstrap_route_access(&who, route.path) {
-                    None => is_permitted(&who, role, route.need),
-                    Some(open) => open,
-                },
-                "{} {} as {} gave {}",
-                route.method,
-                path,
-                who.spiffe,
-                response.status()
-            );
-            assert_ne!(response.status().as_u16(), 405, "{} {path} is not routed", route.method);
+            let (status, usual) = (response.status(), is_permitted(&who, role, route.need));
+            let permitted = bootstrap_route_access(&who, route.path).unwrap_or(usual);
+            let request = format!("{} {path} as {}", route.method, who.spiffe);
+            assert_eq!(status != 403, permitted, "{request} gave {status}");
+            assert_ne!(status, 405, "{} {path} is not routed", route.method);
         }
     }
 }
@@ -109,7 +96,7 @@ fn bootstrap_route_access(who: &Caller, path: &str) -> Option<bool> {
     match path {
         "/v1/cluster/init" | "/v1/cluster/restore" => Some(true),
         path if path.starts_with("/v1/cluster/restore/") => {
-            Some(matches!(who.actor, cryptorun_core::model::users::Actor::Person(_)))
+            Some(matches!(who.actor, Actor::Person(_)))
         }
         _ => None,
     }
@@ -118,13 +105,10 @@ fn bootstrap_route_access(who: &Caller, path: &str) -> Option<bool> {
 #[tokio::test(start_paused = true)]
 async fn limited_role_covers_only_its_tier_and_target() {
     let world = World::initialized().await;
-    let oncall = person("oncall");
     let ask = |to: &str| format!(r#"{{"tier":"warm","to":"{to}","dry_run":false,"reason":"x"}}"#);
-    let (status, problem): (u16, Problem) =
-        world.json(&oncall, "POST", "/v1/promotions", &ask("eu-west")).await;
-    assert_eq!((status, problem.kind.rsplit('/').next()), (403, Some("not_allowed")));
-    let (status, _): (u16, serde_json::Value) =
-        world.json(&oncall, "POST", "/v1/promotions", &ask("us-west")).await;
+    let (status, problem) = world.post::<Problem>("oncall", "/v1/promotions", &ask("eu-west")).await;
+    assert_eq!((status, problem.name()), (403, "not_allowed"));
+    let (status, _) = world.post::<serde_json::Value>("oncall", "/v1/promotions", &ask("us-west")).await;
     assert_ne!(status, 403);
 }
 
@@ -132,11 +116,10 @@ async fn limited_role_covers_only_its_tier_and_target() {
 async fn only_an_admin_of_the_submitted_configuration_may_initialize() {
     let world = World::empty();
     let body = serde_json::to_string(&World::init_request()).unwrap();
-    let (status, _): (u16, Problem) =
-        world.json(&person("ana"), "POST", "/v1/cluster/init", &body).await;
+    let (status, _) = world.post::<Problem>("ana", "/v1/cluster/init", &body).await;
     assert_eq!(status, 403);
     // Before initialization, any user may read the empty cluster status.
-    let (status, cluster): (u16, cryptorun_core::wire::ClusterStatus) =
+    let (status, cluster): (u16, ClusterStatus) =
         world.json(&person("ana"), "GET", "/v1/cluster", "").await;
     assert_eq!((status, cluster.id), (200, None));
 }
@@ -153,25 +136,21 @@ async fn uninitialized_node_responds_not_ready() {
         (worker(EAST), "GET", "/v1/scopes/warm/global?consistency=stale", ""),
     ] {
         let (status, problem): (u16, Problem) = world.json(&who, method, path, body).await;
-        let kind = problem.kind.rsplit('/').next();
-        assert_eq!((status, kind), (503, Some("not_ready")), "{method} {path} by {}", who.spiffe);
+        let kind = problem.name();
+        assert_eq!((status, kind), (503, "not_ready"), "{method} {path} by {}", who.spiffe);
     }
 }
 
 /// Returns a cluster in which ben's admin grants are limited to one target region or one tier.
 async fn with_a_limited_admin() -> World {
-    let world = World::empty();
+    let mut world = World::empty();
     let grant = |tier, region: Option<&str>| {
         let region = region.map(Into::into);
         Grant { role: Role::Admin, tier, region }
     };
     let grants = vec![grant(None, Some("us-west-2")), grant(Some(Tier::Warm), None)];
-    let mut config = config();
-    config.people.insert("ben".into(), Person { grants });
-    world.log.initialize(BTreeMap::new()).await.unwrap();
-    let command = Command::Found(Found { id: ClusterId(7), config });
-    let eve = Proposal { actor: person("eve").actor, via: None, request: None, command };
-    world.log.propose(eve).await.unwrap().answer.unwrap();
+    world.config.people.insert("ben".into(), Person { grants });
+    world.initialize().await;
     world
 }
 
@@ -185,12 +164,12 @@ async fn limited_admin_cannot_use_cluster_wide_routes() {
         let (method, path) = (route.method.to_uppercase(), example_path(route.path));
         let body = if route.path == "/v1/notify/test" { "{}".to_owned() } else { body(route.path) };
         let (status, problem): (u16, Problem) = world.json(&ben, &method, &path, &body).await;
-        let kind = problem.kind.rsplit('/').next();
-        assert_eq!((status, kind), (403, Some("not_allowed")), "{method} {path}");
+        let kind = problem.name();
+        assert_eq!((status, kind), (403, "not_allowed"), "{method} {path}");
         checked += 1;
     }
     assert!(checked > 10, "{checked}");
-    assert!(world.notification_sender.sent.lock().unwrap().is_empty(), "a notification was sent");
+    assert!(world.sent_notices().is_empty(), "a notification was sent");
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,7 +183,7 @@ async fn membership_change_is_validated_before_raft_is_changed() {
         replaces: None,
     };
     let ben = person("ben");
-    let not_allowed = |answer: Result<Accepted, ApiError>| match answer {
+    let not_allowed = |answer: ApiResult<Accepted>| match answer {
         Err(error) => assert_eq!(error.kind(), "not_allowed", "{error}"),
         Ok(done) => panic!("{done:?}"),
     };
@@ -222,8 +201,7 @@ async fn region_limited_role_cannot_pause_or_merge_forks() {
     let world = World::initialized().await;
     for path in ["/v1/reconciliations", "/v1/pauses"] {
         // The user oncall may approve only warm moves to us-west-2.
-        let (status, _): (u16, Problem) =
-            world.json(&person("oncall"), "POST", path, &body(path)).await;
+        let (status, _) = world.post::<Problem>("oncall", path, &body(path)).await;
         assert_eq!(status, 403, "{path}");
     }
 }

@@ -20,31 +20,31 @@ async fn text(world: &World, path: &str) -> (u16, String) {
 #[tokio::test(start_paused = true)]
 async fn invalid_requests_get_problem_documents() {
     let world = World::initialized().await;
-    let ana = person("ana");
+    let unknown_field = r#"{"tier":"warm","to":"us-west","x":1}"#;
+    let misspelled_region = r#"{"tier":"warm","to":"us-wst"}"#;
+    let unknown_scope = r#"{"tier":"hot","to":"us-west"}"#;
+    let blank_reason = r#"{"tier":"warm","reason":" ","for_ms":5}"#;
     for (method, path, body, status, code, part) in [
         ("GET", "/v1/nothing", "", 404, "not_found", "/v1/openapi.json"),
         ("PUT", "/v1/status", "", 405, "method_not_allowed", "PUT"),
         ("POST", "/v1/promotions", "{", 400, "bad_request", "EOF"),
         (
             "POST",
-            "/v1/promotions",
-            r#"{"tier":"warm","to":"us-west","x":1}"#,
+            "/v1/promotions", unknown_field,
             400,
             "bad_request",
             "`x`",
         ),
         (
             "POST",
-            "/v1/promotions",
-            r#"{"tier":"warm","to":"us-wst"}"#,
+            "/v1/promotions", misspelled_region,
             400,
             "bad_request",
             "Did you mean us-west?",
         ),
         (
             "POST",
-            "/v1/promotions",
-            r#"{"tier":"hot","to":"us-west"}"#,
+            "/v1/promotions", unknown_scope,
             404,
             "no_scope",
             "warm/global",
@@ -56,23 +56,19 @@ async fn invalid_requests_get_problem_documents() {
         ("GET", "/v1/requests/none", "", 404, "not_found", "none"),
         (
             "POST",
-            "/v1/pauses",
-            r#"{"tier":"warm","reason":" ","for_ms":5}"#,
+            "/v1/pauses", blank_reason,
             400,
             "reason_missing",
             "a pause",
         ),
     ] {
-        let response = world.send(&ana, method, path, body).await;
-        assert_eq!(
-            response.headers()["content-type"],
-            "application/problem+json",
-            "{method} {path}"
-        );
+        let response = world.send(&person("ana"), method, path, body).await;
+        let media_type = &response.headers()["content-type"];
+        assert_eq!(media_type, "application/problem+json", "{method} {path}");
         let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
         let problem: Problem = serde_json::from_slice(&bytes).unwrap();
         assert_eq!(problem.status, status, "{method} {path}: {problem:?}");
-        assert_eq!(problem.kind.rsplit('/').next(), Some(code), "{method} {path}: {problem:?}");
+        assert_eq!(problem.name(), code, "{method} {path}: {problem:?}");
         assert!(problem.detail.contains(part), "{method} {path}: {}", problem.detail);
     }
 }
@@ -82,8 +78,8 @@ async fn oversized_body_is_rejected() {
     let world = World::initialized().await;
     let body = format!(r#"{{"reason":"{}"}}"#, "x".repeat(crate::http::BODY_BYTES_MAX));
     let path = "/v1/promotions/P-1/cancel";
-    let (status, problem): (u16, Problem) = world.json(&person("ana"), "POST", path, &body).await;
-    assert_eq!((status, problem.kind.rsplit('/').next()), (413, Some("too_large")));
+    let (status, problem) = world.post::<Problem>("ana", path, &body).await;
+    assert_eq!((status, problem.name()), (413, "too_large"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,7 +92,7 @@ async fn rate_limit_applies_per_identity() {
         seen.push(world.send(&person("ana"), "GET", "/v1/whoami", "").await.status().as_u16());
     }
     assert_eq!(seen, [200, 200, 200, 429]);
-    assert_eq!(world.send(&person("ben"), "GET", "/v1/whoami", "").await.status().as_u16(), 200);
+    assert_eq!(world.send(&person("ben"), "GET", "/v1/whoami", "").await.status(), 200);
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +103,7 @@ async fn a_request_without_an_identity_gets_health_and_nothing_else() {
     {
         let request = Request::get(path).body(axum::body::Body::empty()).unwrap();
         let response = tower::ServiceExt::oneshot(world.router.clone(), request).await.unwrap();
-        assert_eq!(response.status().as_u16(), status, "{path}");
+        assert_eq!(response.status(), status, "{path}");
     }
 }
 
@@ -152,13 +148,13 @@ async fn unknown_wait_index_is_400_or_503_without_quorum() {
     let world = World::initialized().await;
     let (status, problem): (u16, Problem) =
         world.json(&person("ana"), "GET", "/v1/regions?wait_index=99", "").await;
-    assert_eq!((status, problem.kind.rsplit('/').next()), (400, Some("bad_request")));
+    assert_eq!((status, problem.name()), (400, "bad_request"));
     assert!(problem.detail.contains("no index 99: the last is"), "{}", problem.detail);
     // Without a quorum, the node cannot tell whether the index exists.
     world.log.lose_quorum(Some(Millis::secs(9)));
     let path = "/v1/regions?wait_index=99&consistency=stale";
     let (status, problem): (u16, Problem) = world.json(&person("ana"), "GET", path, "").await;
-    assert_eq!((status, problem.kind.rsplit('/').next()), (503, Some("not_ready")));
+    assert_eq!((status, problem.name()), (503, "not_ready"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,13 +177,8 @@ async fn a_watcher_of_leases_gets_the_state_then_changes_then_progress() {
     assert!(progress.starts_with("event: progress\n"), "{progress}");
     assert!(progress.contains(r#""leases":[]"#), "{progress}");
     world.stop.cancel();
-    assert!(
-        tokio::time::timeout(Duration::from_secs(1), async {
-            while body.next().await.is_some() {}
-        })
-        .await
-        .is_ok()
-    );
+    let drained = async { while body.next().await.is_some() {} };
+    assert!(tokio::time::timeout(Duration::from_secs(1), drained).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,9 +1,8 @@
 //! Tests of workers' sessions and their directives.
 
 use super::world::{EAST, WEST, World, caller, worker};
-use crate::api::KnownVersions;
-use crate::log::ReplicatedLog;
 use cryptorun_core::controller::directive::Want;
+use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::users::PeopleTable;
@@ -15,6 +14,10 @@ pub(super) fn open() -> OpenSessionRequest {
         addresses: WorkerAddresses { api: "h:1".into(), data: "h:2".into() },
         scope: None,
     }
+}
+
+pub(super) fn renewal(cluster: ClusterId, seq: u64) -> RenewRequest {
+    RenewRequest { cluster, seq, report: WorkerReport::default() }
 }
 
 fn key(region: &str) -> SessionKey {
@@ -30,16 +33,8 @@ async fn worker_opens_a_session_renews_and_receives_directives() {
     let config = super::world::config();
     let kept = config.scopes.values().filter(|scope| scope.members.contains(&EAST.into()));
     assert_eq!(opened.directives.len(), kept.count(), "{:?}", opened.directives);
-    let renew = RenewRequest {
-        cluster: opened.renewed.cluster,
-        seq: opened.renewed.seq + 1,
-        report: WorkerReport::default(),
-    };
-    let answer = world
-        .api
-        .renew(&worker(EAST), key(EAST), renew.clone(), KnownVersions::default())
-        .await
-        .unwrap();
+    let renew = renewal(opened.renewed.cluster, opened.renewed.seq + 1);
+    let answer = world.renew(&worker(EAST), &key(EAST), renew.clone()).await.unwrap();
     assert_eq!(answer.renewed.seq, renew.seq);
     assert_eq!(answer.wall, cryptorun_platform::clock::Clock::wall(&*world.clock));
     // Repeating the renewal over HTTP with the same sequence number gets the same response.
@@ -66,7 +61,7 @@ async fn user_table_is_sent_on_open_and_when_newer() {
     assert_eq!(people, super::world::config().people);
 
     let cluster = opened.renewed.cluster;
-    let renew = RenewRequest { cluster, seq: 1, report: WorkerReport::default() };
+    let renew = renewal(cluster, 1);
     let body = serde_json::to_string(&renew).unwrap();
     for (known, sent) in [
         (format!("?people={version}"), false),
@@ -94,16 +89,7 @@ async fn worker_cannot_access_another_workers_session() {
 async fn renewal_for_another_cluster_is_rejected() {
     let world = World::initialized().await;
     world.api.open_session(&worker(EAST), open()).await.unwrap();
-    let renew = RenewRequest {
-        cluster: cryptorun_core::model::config::ClusterId(8),
-        seq: 1,
-        report: WorkerReport::default(),
-    };
-    let error = world
-        .api
-        .renew(&worker(EAST), key(EAST), renew, KnownVersions::default())
-        .await
-        .unwrap_err();
+    let error = world.renew(&worker(EAST), &key(EAST), renewal(ClusterId(8), 1)).await.unwrap_err();
     assert_eq!(error.status(), 409);
 }
 
@@ -113,15 +99,12 @@ async fn directives_are_pushed_when_they_change_and_only_then() {
     world.api.open_session(&worker(EAST), open()).await.unwrap();
     let mut sets = world.api.directives(&worker(EAST), key(EAST)).unwrap();
     assert!(matches!(sets.recv().await.unwrap()[0].want, Want::Replica { .. }));
-    let log = world.log.clone();
-    let log: std::sync::Arc<dyn ReplicatedLog> = log;
-    tokio::spawn(crate::controller::control(log, world.api.deps().platform.clone()));
+    tokio::spawn(crate::controller::control(world.log.clone(), world.api.deps().platform.clone()));
     // The worker's sink is reported by its renewal; the controller then reserves a first token.
     let mut report = WorkerReport::default();
     report.scopes.insert("warm/global".parse().unwrap(), Default::default());
-    let cluster = cryptorun_core::model::config::ClusterId(7);
-    let renew = RenewRequest { cluster, seq: 1, report };
-    world.api.renew(&worker(EAST), key(EAST), renew, KnownVersions::default()).await.unwrap();
+    let renew = RenewRequest { cluster: ClusterId(7), seq: 1, report };
+    world.renew(&worker(EAST), &key(EAST), renew).await.unwrap();
     let set = sets.recv().await.unwrap();
     let seals = set.iter().filter(|sent| matches!(sent.want, Want::Seal { .. }));
     let scopes: Vec<String> = seals.map(|sent| sent.scope.to_string()).collect();
@@ -147,13 +130,13 @@ async fn two_regions_may_each_have_a_worker_of_the_same_id() {
     let later = OpenSessionRequest { boot: format!("{:016x}", 0xcd), ..open() };
     world.api.open_session(&west, later).await.unwrap();
     let (session, cluster) = (opened.renewed.session, opened.renewed.cluster);
-    let renew = RenewRequest { cluster, seq: 1, report: WorkerReport::default() };
+    let renew = renewal(cluster, 1);
     let taken =
-        world.api.renew(&west, session.clone(), renew.clone(), KnownVersions::default()).await;
+        world.renew(&west, &session, renew.clone()).await;
     let refused = taken.unwrap_err().to_string();
     assert!(refused.contains("us-west-2/w1 may not act for worker us-east-1/w1"), "{refused}");
     assert!(world.api.directives(&west, session.clone()).is_err());
-    world.api.renew(&east, session.clone(), renew, KnownVersions::default()).await.unwrap();
+    world.renew(&east, &session, renew).await.unwrap();
     assert!(world.api.directives(&east, session.clone()).is_ok());
     world.api.end_session(&east, session).await.unwrap();
 }

@@ -20,11 +20,12 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{LogTime, Millis, Stamp};
 use cryptorun_core::wire::Consistency;
+use cryptorun_platform::lock;
 use cryptorun_platform::clock::Clock;
 use cryptorun_raft::state_machine::changes::Subscribers;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -107,7 +108,7 @@ impl SoloLog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn stamp(&self) -> Stamp {

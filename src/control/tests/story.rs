@@ -1,8 +1,8 @@
 //! Failover scenario with fake workers that follow their directives. Tests the controller, the status that users see,
 //! and the simulation of the recorded history.
 
-use super::world::{EAST, WEST, World, caller, config, person, worker};
-use crate::api::{KnownVersions, simulate_offline};
+use super::world::{EAST, WEST, World, caller, config, person, simulation, worker};
+use crate::api::simulate_offline;
 use crate::log::{Proposal, ReplicatedLog, read_machine};
 use crate::{controller, recorder};
 use cryptorun_core::controller::directive::{Directive, Want};
@@ -91,6 +91,13 @@ impl Scenario {
         Self::on(World::empty()).await
     }
 
+    /// Starts a cluster and runs it until `warm/global` has a holder.
+    pub async fn healthy() -> Self {
+        let mut story = Self::start().await;
+        story.advance(10).await;
+        story
+    }
+
     /// Initializes the cluster in `world`, and starts the controller, the recorder and one worker per region.
     pub async fn on(world: World) -> Self {
         world.initialize().await;
@@ -110,24 +117,32 @@ impl Scenario {
     pub async fn restart_region(&mut self, region: &str) {
         self.silent = None;
         self.silent_for = 0;
-        if let Some(fake_worker) =
-            self.workers.iter_mut().find(|fake_worker| fake_worker.region == region)
+        if let Some(fake) =
+            self.workers.iter_mut().find(|fake| fake.region == region)
         {
-            let mut had = std::mem::take(&mut fake_worker.report.scopes);
-            *fake_worker = FakeWorker::start(&self.world, fake_worker.region).await;
+            let mut had = std::mem::take(&mut fake.report.scopes);
+            *fake = FakeWorker::start(&self.world, fake.region).await;
             had.values_mut().for_each(|sink| sink.role = Role::Replica);
-            fake_worker.report.scopes = had;
+            fake.report.scopes = had;
         }
     }
 
-    /// Advances the clock by one second, in which every live region renews and reports.
-    pub async fn advance_one_second(&mut self) {
-        self.world.clock.advance(Duration::from_secs(1));
-        self.silent_for += u64::from(self.silent.is_some());
-        self.renew_all().await;
-        self.report_all().await;
-        self.propose(Actor::Node(1), Command::Tick).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
+    /// Advances the clock second by second. In each one, every live region renews and reports.
+    pub async fn advance(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.world.clock.advance(Duration::from_secs(1));
+            self.silent_for += u64::from(self.silent.is_some());
+            self.renew_all().await;
+            self.report_all().await;
+            self.propose(Actor::Node(1), Command::Tick).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Takes a region down, and advances the clock by `seconds`.
+    pub async fn lose_region(&mut self, region: &'static str, seconds: u64) {
+        self.silent = Some(region);
+        self.advance(seconds).await;
     }
 
     /// Renews the session of each live worker in turn.
@@ -142,29 +157,20 @@ impl Scenario {
     /// Renews one worker's session with its report, and applies the directives in the response.
     async fn renew_worker(&mut self, at: usize) {
         let wall = self.world.clock.wall();
-        let primary = self.workers.iter().find_map(|fake_worker| {
-            let sink = &fake_worker.report.scopes[&warm()];
+        let primary = self.workers.iter().find_map(|fake| {
+            let sink = &fake.report.scopes[&warm()];
             (sink.role == Role::Primary).then_some((sink.end, sink.rows, sink.sealed_at))
         });
-        let fake_worker = &mut self.workers[at];
-        let sink = fake_worker.report.scopes.get_mut(&warm()).unwrap();
+        let fake = &mut self.workers[at];
+        let sink = fake.report.scopes.get_mut(&warm()).unwrap();
         if let (Role::Replica, Some((end, rows, at)), None) = (sink.role, primary, self.silent) {
             (sink.end, sink.rows, sink.sealed_at) = (end, rows, at);
         }
-        fake_worker.seq += 1;
-        let request = RenewRequest {
-            cluster: ClusterId(7),
-            seq: fake_worker.seq,
-            report: fake_worker.report.clone(),
-        };
-        let session = SessionKey { worker: format!("w-{}", fake_worker.region).into(), boot: 1 };
-        let answer = self
-            .world
-            .api
-            .renew(&worker(fake_worker.region), session, request, KnownVersions::default())
-            .await
-            .unwrap();
-        fake_worker.apply_directives(&answer.directives, wall);
+        fake.seq += 1;
+        let request = RenewRequest { cluster: ClusterId(7), seq: fake.seq, report: fake.report.clone() };
+        let session = SessionKey { worker: format!("w-{}", fake.region).into(), boot: 1 };
+        let response = self.world.renew(&worker(fake.region), &session, request).await.unwrap();
+        fake.apply_directives(&response.directives, wall);
     }
 
     /// Proposes each live node's report of the regions that it reaches.
@@ -172,14 +178,9 @@ impl Scenario {
         let (wall, silent) = (self.world.clock.wall(), self.silent);
         for (node, region) in REGIONS.iter().filter(|(_, region)| Some(*region) != silent) {
             let down = Path::down(Millis::secs(self.silent_for));
-            let paths: BTreeMap<RegionName, Path> = REGIONS
-                .iter()
-                .filter(|(_, other)| other != region)
-                .map(|(_, other)| {
-                    let up = Path::up(70_000);
-                    ((*other).into(), if Some(*other) == silent { down } else { up })
-                })
-                .collect();
+            let path = |to: &str| if Some(to) == silent { down } else { Path::up(70_000) };
+            let others = REGIONS.iter().filter(|(_, other)| other != region);
+            let paths: BTreeMap<RegionName, Path> = others.map(|(_, other)| ((*other).into(), path(other))).collect();
             let east = (EAST.into(), Offset { ms: self.east_ahead_ms, within_ms: 35 });
             let offsets =
                 (*region != EAST && self.east_ahead_ms != 0).then_some(east).into_iter().collect();
@@ -196,8 +197,7 @@ impl Scenario {
     }
 
     async fn propose(&self, actor: Actor, command: Command) {
-        let proposal = Proposal { actor, via: None, request: None, command };
-        self.world.log.propose(proposal).await.unwrap().answer.unwrap();
+        self.world.log.propose(Proposal::new(actor, command)).await.unwrap().answer.unwrap();
     }
 
     /// Approves a promotion as ben and eve, and asserts that both approvals succeed.
@@ -205,7 +205,7 @@ impl Scenario {
         for who in ["ben", "eve"] {
             let path = format!("/v1/promotions/{id}/approve");
             let answer = self.world.send(&person(who), "POST", &path, r#"{"reason":"lost"}"#).await;
-            assert_eq!(answer.status().as_u16(), 200, "{who}");
+            assert_eq!(answer.status(), 200, "{who}");
         }
     }
 
@@ -217,27 +217,21 @@ impl Scenario {
     }
 
     pub async fn status(&self, who: &str) -> Status {
-        self.world.json(&person(who), "GET", "/v1/status", "").await.1
+        self.world.get(who, "/v1/status").await
     }
 
     async fn promotion(&self) -> PromotionStatus {
-        self.world.json(&person("ana"), "GET", "/v1/promotions/P-1", "").await.1
+        self.world.get("ana", "/v1/promotions/P-1").await
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() {
-    let mut story = Scenario::start().await;
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
+    let mut story = Scenario::healthy().await;
     assert_eq!(story.holder().as_deref(), Some(EAST), "the first grant goes to the primary");
     let start = story.world.clock.wall();
 
-    story.silent = Some(EAST);
-    for _ in 0..75 {
-        story.advance_one_second().await;
-    }
+    story.lose_region(EAST, 75).await;
     assert_eq!(story.holder(), None);
     let asked = story.promotion().await;
     assert_eq!((asked.promotion.kind, asked.people_missing), (Kind::Failover, 2));
@@ -271,38 +265,24 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
         let line = &status.todo[at];
         assert!(line.contains(cause) && line.contains("cryptorun "), "{line}");
     }
-    assert!(
-        status.diagnoses.iter().any(|d| d.class.to_string().starts_with("region_lost us-east-1"))
-    );
+    let mut classes = status.diagnoses.iter().map(|d| d.class.to_string());
+    assert!(classes.any(|class| class.starts_with("region_lost us-east-1")));
     let other = story.status("oncall").await;
     assert!(other.todo[0].contains("ana or ben or eve"), "{:?}", other.todo);
 
     story.approve_as_two_users(PromotionId(1)).await;
     let seen = story.promotion().await.promotion.approvals;
-    assert!(
-        seen.values().all(|approval| approval.certificate.as_deref() == Some("0a")),
-        "{seen:?}"
-    );
-    for _ in 0..60 {
-        story.advance_one_second().await;
-    }
+    assert!(seen.values().all(|it| it.certificate.as_deref() == Some("0a")), "{seen:?}");
+    story.advance(60).await;
     let done = story.promotion().await;
     assert!(matches!(done.promotion.state, State::Ended(_)), "{:?}", done.promotion.steps);
     let target = done.promotion.to.to_string();
     assert_eq!(story.holder(), Some(target.clone()));
     assert_ne!(target, EAST);
 
-    let request = SimulationRequest {
-        tier: warm().tier,
-        group: "global".into(),
-        from: EAST.into(),
-        to: target,
-        start,
-        end: story.world.clock.wall(),
-        policy: None,
-    };
+    let request = simulation(&target, start, story.world.clock.wall());
     let ana = person("ana");
-    let found: Simulation = story.world.api.simulate(&ana, &request).await.unwrap();
+    let found: Simulation = story.world.api.simulate(&request).await.unwrap();
     assert!(found.reports > 20, "{}", found.reports);
     let opened = found.moments.iter().find(|moment| moment.opened == Some(PromotionId(1)));
     let decision = &opened.expect("the promotion that was opened is shown").decision;
@@ -318,35 +298,36 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     let mut patient = config();
     patient.limits.detection = Millis::mins(60);
     let compared = SimulationRequest { policy: Some(Box::new(patient)), ..request.clone() };
-    let other = story.world.api.simulate(&ana, &compared).await.unwrap();
+    let other = story.world.api.simulate(&compared).await.unwrap();
     assert_eq!((&other.asks, other.by_policy), (&found.asks, Some(vec![])));
     let mut strange = config();
     strange.scopes.remove(&warm());
     let compared = SimulationRequest { policy: Some(Box::new(strange)), ..request.clone() };
-    let error = story.world.api.simulate(&ana, &compared).await.unwrap_err();
+    let error = story.world.api.simulate(&compared).await.unwrap_err();
     assert_eq!(error.status(), 400, "{error}");
     // The same recorded window gives the same decisions again.
-    assert_eq!(story.world.api.simulate(&ana, &request).await.unwrap(), found);
+    assert_eq!(story.world.api.simulate(&request).await.unwrap(), found);
 
     // An exported incident replays offline with the same decisions.
     let path = format!("/v1/incident?since={start}&until={}", request.end);
-    let (_, incident): (u16, Incident) = story.world.json(&ana, "GET", &path, "").await;
+    let incident: Incident = story.world.get("ana", &path).await;
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join("history")).unwrap();
     for (day, lines) in &incident.days {
         let file = folder.path().join(format!("history/{day}.jsonl"));
         std::fs::write(file, lines.join("\n")).unwrap();
     }
-    assert_eq!(simulate_offline(folder.path(), &request), Ok(found.clone()));
+    assert_eq!(simulate_offline(folder.path(), &request).unwrap(), found);
     // The export of a window without events is a single full snapshot.
     let (quiet, end) = (start + Millis(1), start + Millis(2));
     let path = format!("/v1/incident?since={quiet}&until={end}");
-    let (_, still): (u16, Incident) = story.world.json(&ana, "GET", &path, "").await;
+    let still: Incident = story.world.get("ana", &path).await;
     let lines: Vec<&String> = still.days.values().flatten().collect();
     assert!(lines.len() == 1 && lines[0].contains("\"whole\":true"), "{lines:?}");
 
     let before = SimulationRequest { start: WallTime(1), ..request.clone() };
-    assert!(simulate_offline(folder.path(), &before).unwrap_err().contains("has no incident"));
+    let error = simulate_offline(folder.path(), &before).unwrap_err();
+    assert!(error.to_string().contains("has no incident"), "{error}");
 
     // The refusal ledger covers only the time before the failover was requested.
     let path = format!("/v1/refusals?tier=warm&since={start}&until={}", request.end);
@@ -357,45 +338,30 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     assert!(!spans.is_empty() && spans.iter().all(|span| span.until <= opened), "{ledger:#?}");
     assert!(spans.iter().all(|span| !span.decision.changes.is_empty()), "{ledger:#?}");
     let path = format!("/v1/refusals?tier=warm&since={start}&until={start}");
-    assert_eq!(story.world.send(&ana, "GET", &path, "").await.status().as_u16(), 400);
+    assert_eq!(story.world.send(&ana, "GET", &path, "").await.status(), 400);
 
     let nothing = SimulationRequest {
         start: WallTime::parse("2024-01-01T00:00:00Z").unwrap(),
         end: WallTime::parse("2024-01-01T06:00:00Z").unwrap(),
         ..request
     };
-    let empty = story.world.api.simulate(&ana, &nothing).await.unwrap();
+    let empty = story.world.api.simulate(&nothing).await.unwrap();
     assert_eq!((empty.reports, empty.covered, empty.moments.len()), (0, None, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn simulation_counts_unnecessary_requests_under_both_policies() {
-    let mut story = Scenario::start().await;
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
+    let mut story = Scenario::healthy().await;
     let start = story.world.clock.wall();
-    story.silent = Some(EAST);
-    for _ in 0..90 {
-        story.advance_one_second().await;
-    }
+    story.lose_region(EAST, 90).await;
     // The region returns before the failover is approved.
     story.restart_region(EAST).await;
-    for _ in 0..30 {
-        story.advance_one_second().await;
-    }
+    story.advance(30).await;
     let mut eager = config();
     eager.limits.detection = Millis::secs(15);
-    let request = SimulationRequest {
-        tier: warm().tier,
-        group: "global".into(),
-        from: EAST.into(),
-        to: WEST.into(),
-        start,
-        end: story.world.clock.wall(),
-        policy: Some(Box::new(eager)),
-    };
-    let found = story.world.api.simulate(&person("ana"), &request).await.unwrap();
+    let window = simulation(WEST, start, story.world.clock.wall());
+    let request = SimulationRequest { policy: Some(Box::new(eager)), ..window };
+    let found = story.world.api.simulate(&request).await.unwrap();
     let [ask] = &found.asks[..] else { panic!("{:?}", found.asks) };
     assert_eq!((ask.then, ask.was_unnecessary()), (Afterwards::CameBack, true));
     let by_policy = found.by_policy.unwrap();
@@ -407,19 +373,13 @@ async fn simulation_counts_unnecessary_requests_under_both_policies() {
 #[tokio::test(start_paused = true)]
 async fn report_and_the_steps_it_enables_share_one_commit() {
     const COMMIT: Duration = Duration::from_millis(400);
-    let mut story = Scenario::start().await;
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
-    story.silent = Some(EAST);
-    for _ in 0..75 {
-        story.advance_one_second().await;
-    }
+    let mut story = Scenario::healthy().await;
+    story.lose_region(EAST, 75).await;
     story.approve_as_two_users(PromotionId(1)).await;
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller's proposals commit.
     let sealing = |step: &StepRecord| step.step == Step::Seal && step.state == StepState::Started;
     assert!(story.promotion().await.promotion.steps.iter().any(sealing));
-    story.advance_one_second().await; // The sinks receive the directive and seal.
+    story.advance(1).await; // The sinks receive the directive and seal.
     story.renew_worker(1).await;
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller process the renewal.
     story.world.log.set_commit_delay(COMMIT);
@@ -437,16 +397,10 @@ async fn report_and_the_steps_it_enables_share_one_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn paused_scope_is_diagnosed_but_not_failed_over() {
-    let mut story = Scenario::start().await;
-    for _ in 0..10 {
-        story.advance_one_second().await;
-    }
+    let mut story = Scenario::healthy().await;
     let pause = r#"{"tier":"warm","reason":"disks","for_ms":3600000}"#;
     story.world.send(&person("ana"), "POST", "/v1/pauses", pause).await;
-    story.silent = Some(EAST);
-    for _ in 0..80 {
-        story.advance_one_second().await;
-    }
+    story.lose_region(EAST, 80).await;
     let status = story.status("ana").await;
     assert_eq!(status.open, vec![], "no promotion was requested");
     let service = caller("service", EAST, "grafana");

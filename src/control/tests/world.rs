@@ -1,14 +1,14 @@
 //! Test fixture: a cluster on one node, with users, workers and a manual clock.
 
 use super::solo_log::SoloLog;
-use crate::api::{Api, ApiDeps, PeerAddress};
+use crate::api::{Api, ApiDeps, KnownVersions, PeerAddress};
 use crate::caller::Caller;
 use crate::drivers::{DeliveryError, NotificationSender, redacted_destination};
-use crate::health::Health;
 use crate::history::ReportHistory;
-use crate::http::{Limiter, router};
+use crate::http::{Limiter, dispatcher};
 use crate::log::{Proposal, ReplicatedLog};
 use crate::peer_rpc::PeerHandler;
+use crate::problem::{ApiResult};
 use crate::settings::read_cluster_text;
 use crate::watch::LeaseWatch;
 use axum::Router;
@@ -18,8 +18,11 @@ use axum::http::{Request, Response};
 use cryptorun_core::model::command::{Command, Found, SetClusterVersion};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId};
 use cryptorun_core::model::notify::{Driver, EscalationLevel, Notify, Way};
-use cryptorun_core::types::time::{Millis, Profile, WallTime};
-use cryptorun_core::wire::{InitRequest, NoticeSent};
+use cryptorun_core::model::report::{RegionRecord, RegionReport};
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::types::time::{LogTime, Millis, Profile, WallTime};
+use cryptorun_core::wire::{InitRequest, NoticeSent, RenewAnswer, RenewRequest, SimulationRequest};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Disk, SimDisk};
@@ -37,16 +40,35 @@ use tower::ServiceExt;
 pub(crate) const EAST: &str = "us-east-1";
 pub(crate) const WEST: &str = "us-west-2";
 
+pub(crate) fn driver(way: Way) -> Driver {
+    Driver { way, bearer_file: None, may_refuse: false }
+}
+
+/// Returns the record of a healthy region that last reported at time `at`.
+pub(crate) fn region_record(name: &str, at: u64) -> RegionRecord {
+    RegionRecord {
+        name: name.into(),
+        link: Default::default(),
+        report: RegionReport { wall: WallTime(at), ..RegionReport::default() },
+        reported_at: Some(LogTime(at)),
+        clock_wrong_at: None,
+        troubles: Default::default(),
+    }
+}
+
+/// Returns a request to simulate a move of `warm/global` away from us-east-1.
+pub(crate) fn simulation(to: &str, start: WallTime, end: WallTime) -> SimulationRequest {
+    let (group, from, to) = ("global".into(), EAST.into(), to.into());
+    SimulationRequest { tier: Tier::Warm, group, from, to, start, end, policy: None }
+}
+
 pub(crate) fn config() -> ClusterConfig {
     let text = include_str!("../../../config/cluster.yaml");
     let mut config = read_cluster_text("cluster.yaml", text, None).unwrap();
     config.name = "test".to_owned();
     // These clusters start at version 1.
     config.market = Default::default();
-    let driver = |name: &str| {
-        let way = Way::Command { argv: vec![format!("/bin/{name}")] };
-        (name.into(), Driver { way, bearer_file: None, may_refuse: false })
-    };
+    let driver = |name: &str| (name.into(), driver(Way::Command { argv: vec![format!("/bin/{name}")] }));
     let level = |after, name: &str| EscalationLevel { after, ring: vec![name.into()] };
     config.notify = Notify {
         drivers: ["pager", "phone"].map(driver).into(),
@@ -152,8 +174,7 @@ impl World {
         });
         log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
         let stop = CancellationToken::new();
-        let health = Health { api: api.clone(), metrics: metrics.clone() };
-        let router = router(api.clone(), health, Limiter::new(per_second), stop.clone());
+        let router = dispatcher(api.clone(), Limiter::new(per_second), stop.clone()).router;
         Self { api, log, clock, router, metrics, stop, notification_sender, config: config() }
     }
 
@@ -179,8 +200,7 @@ impl World {
 
     async fn as_eve(&self, command: Command) {
         let actor = person("eve").actor;
-        let proposal = Proposal { actor, via: None, request: None, command };
-        self.log.propose(proposal).await.unwrap().answer.unwrap();
+        self.log.propose(Proposal::new(actor, command)).await.unwrap().answer.unwrap();
     }
 
     pub fn init_request() -> InitRequest {
@@ -213,6 +233,26 @@ impl World {
         };
         request.extensions_mut().insert(ConnectInfo(peer));
         self.router.clone().oneshot(request).await.unwrap()
+    }
+
+    /// Sends a `GET` request as `user`, and parses the response.
+    pub async fn get<T: DeserializeOwned>(&self, user: &str, path: &str) -> T {
+        self.json(&person(user), "GET", path, "").await.1
+    }
+
+    /// Sends a `POST` request as `user`, and returns the status and the parsed response.
+    pub async fn post<T: DeserializeOwned>(&self, user: &str, path: &str, body: &str) -> (u16, T) {
+        self.json(&person(user), "POST", path, body).await
+    }
+
+    /// Renews a session as a worker that has no directives or user table yet.
+    pub async fn renew(&self, who: &Caller, session: &SessionKey, request: RenewRequest) -> ApiResult<RenewAnswer> {
+        self.api.renew(who, session.clone(), request, KnownVersions::default()).await
+    }
+
+    /// Returns the driver and the notice of every delivery so far.
+    pub fn sent_notices(&self) -> Vec<(String, NoticeSent)> {
+        self.notification_sender.sent.lock().unwrap().clone()
     }
 
     pub async fn json<T: DeserializeOwned>(

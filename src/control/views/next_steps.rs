@@ -26,12 +26,8 @@ pub fn next_steps(
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
         is_shown && found.severity != Severity::Info
     };
-    lines.extend(
-        diagnoses
-            .iter()
-            .filter(needs_operator)
-            .filter_map(|it| Some(format!("{}: {}", it.class, remedy(&it.class)?))),
-    );
+    let with_remedy = |it: &Diagnosis| Some(format!("{}: {}", it.class, remedy(&it.class)?));
+    lines.extend(diagnoses.iter().filter(needs_operator).filter_map(with_remedy));
     lines.extend(scopes().flat_map(|it| it.missing_copies()));
     lines.extend(scopes().filter_map(|it| it.failing_program()));
     lines.extend(scopes().filter_map(|it| it.hand_back()));

@@ -7,16 +7,18 @@ use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::model::decision::{Predicate, Verdict};
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::report::ScopeReport;
-use cryptorun_core::model::scope::{Phase, Scope, ScopeId, Tier};
+use cryptorun_core::model::scope::{Phase, Role, Scope, ScopeId, Tier};
 use cryptorun_core::model::session::{Session, SessionKey};
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::feature::PROOFS_SINCE;
+use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Candidate, ForkStatus, ScopeStatus, SinkStatus};
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex};
 
 /// Each region's sink of a scope: the reporting session and its report.
 pub type RegionSinks<'m> = BTreeMap<RegionName, (&'m Session, &'m ScopeReport)>;
@@ -89,32 +91,25 @@ pub fn sinks_of<'m>(machine: &'m Machine, scope: &ScopeId) -> RegionSinks<'m> {
 pub fn sinks(machine: &Machine, scope: &Scope, wall: WallTime) -> BTreeMap<RegionName, SinkStatus> {
     let reported = sinks_of(machine, &scope.id);
     let holder = live_holder(machine, scope).map(|session| &session.key);
-    scope
-        .policy
-        .members
-        .iter()
-        .map(|region| {
-            let status = match reported.get(region) {
-                Some((session, report)) => sink(machine, scope, (session, report), holder, wall),
-                None => SinkStatus {
-                    role: cryptorun_core::model::scope::Role::default(),
-                    end: cryptorun_core::types::position::Position::START,
-                    age: None,
-                    behind: None,
-                    level: match scope.id.is_application() {
-                        true if machine.is_job(scope) => Level::Ok,
-                        true => Level::Warn,
-                        false => Level::Crit,
-                    },
-                    reported: None,
-                    fenced: 0,
-                    uncovered: Vec::new(),
-                    checks: Vec::new(),
-                },
-            };
-            (region.clone(), status)
-        })
-        .collect()
+    let status = |region| match reported.get(region) {
+        Some((session, report)) => sink(machine, scope, (session, report), holder, wall),
+        None => SinkStatus {
+            role: Role::default(),
+            end: Position::START,
+            age: None,
+            behind: None,
+            level: match scope.id.is_application() {
+                true if machine.is_job(scope) => Level::Ok,
+                true => Level::Warn,
+                false => Level::Crit,
+            },
+            reported: None,
+            fenced: 0,
+            uncovered: Vec::new(),
+            checks: Vec::new(),
+        },
+    };
+    scope.policy.members.iter().map(|region| (region.clone(), status(region))).collect()
 }
 
 fn sink(
@@ -211,7 +206,7 @@ impl CandidateCache {
         scope: &Scope,
         by: Option<&OperatorId>,
     ) -> Vec<Candidate> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = lock(&self.0);
         let (at, answers) = &mut *kept;
         if *at != index || answers.len() > CACHE_ENTRIES_MAX {
             answers.clear();
@@ -247,14 +242,10 @@ fn candidates(machine: &Machine, scope: &Scope, by: Option<&OperatorId>) -> Vec<
 }
 
 fn forks(machine: &Machine, scope: &Scope) -> Vec<ForkStatus> {
-    sinks_of(machine, &scope.id)
-        .into_iter()
-        .flat_map(|(region, (_, report))| {
-            report.forks.iter().map(move |fork| ForkStatus {
-                region: region.clone(),
-                scope: scope.id.clone(),
-                fork: fork.clone(),
-            })
-        })
-        .collect()
+    let mut forks = Vec::new();
+    for (region, (_, report)) in sinks_of(machine, &scope.id) {
+        let status = |fork| ForkStatus { region: region.clone(), scope: scope.id.clone(), fork };
+        forks.extend(report.forks.iter().cloned().map(status));
+    }
+    forks
 }
