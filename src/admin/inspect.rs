@@ -2,7 +2,7 @@
 
 mod certificates;
 mod consistency;
-mod machine;
+mod host;
 mod peers;
 mod tables;
 mod venues;
@@ -90,8 +90,8 @@ pub async fn check_host(given: &[PathBuf]) -> Vec<Finding> {
             None => certificates::check(&process, &settings),
         };
         findings.extend(found);
-        findings.extend(machine::check_disk(&process));
-        findings.extend(machine::check_ports(&process, tls.as_ref()).await);
+        findings.extend(host::check_disk(&process));
+        findings.extend(host::check_ports(&process, tls.as_ref()).await);
         if let Some(tls) = &tls {
             findings.extend(peers::check(process.file, &settings, tls).await);
         }

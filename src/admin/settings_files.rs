@@ -3,7 +3,7 @@
 use crate::{deploy, inspect};
 use cryptorun_cli::Checker;
 use cryptorun_cli::commands::doctor::Finding;
-use cryptorun_control::api::simulate_offline;
+use cryptorun_control::service::simulate_offline;
 use cryptorun_control::settings::{
     DataSources, cluster_of, node_of, read_cluster, read_sources, sources_beside, sources_of,
     write_cluster,

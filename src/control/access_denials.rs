@@ -7,7 +7,7 @@
 //!     fill the log. The first entry of its next window says how many were dropped.
 //!  3. Without a leader, only the newest [`MAX_PENDING`] denials are kept.
 
-use crate::api::Api;
+use crate::service::Api;
 use cryptorun_core::model::command::{Command, TurnedAway};
 use cryptorun_core::model::users::Actor;
 use cryptorun_platform::{boxed, lock};

@@ -3,7 +3,7 @@
 //! The method depends on the host, so `set_clock` in `node.yaml` names the program to run. It may step the clock,
 //! because leases use monotonic time.
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::drivers::command;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{CLOCK_CRITICAL_MS, Class, Diagnosis, diagnose, offset};

@@ -13,7 +13,7 @@ mod stalls;
 mod unsent;
 mod workers;
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Report};

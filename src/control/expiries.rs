@@ -1,6 +1,6 @@
 //! Collects the expiry of every process's certificate, CAs and revocation lists, for `status`.
 
-use crate::api::Api;
+use crate::service::Api;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Credentials, Expiry};
 use cryptorun_platform::{boxed, lock};

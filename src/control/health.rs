@@ -4,7 +4,7 @@
 //! means no, and the body gives the cause. The plain port is unauthenticated, so responses contain no user names,
 //! request reasons or data positions.
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::http::json::Json;
 use crate::views;
 use axum::Router;

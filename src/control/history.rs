@@ -12,7 +12,7 @@
 
 mod delta;
 mod difference;
-mod packed;
+mod compression;
 
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::Cluster;
@@ -225,7 +225,7 @@ impl ReportHistory {
         for day in self.days()?.into_iter().filter(over) {
             let (plain, packed) = (path_of(&day), compressed_path(&day));
             if self.disk.exists(&plain)? && !self.disk.exists(&packed)? {
-                packed::compress(&*self.disk, &plain, &packed)?;
+                compression::compress(&*self.disk, &plain, &packed)?;
             }
         }
         Ok(())
@@ -340,7 +340,7 @@ impl ReportHistory {
     /// Streams a day's lines through one buffer, because a busy day has hundreds of megabytes.
     fn lines(&self, day: &str, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         for path in self.files(day)? {
-            self.lines_of(packed::open(&*self.disk, &path)?, &mut each)?;
+            self.lines_of(compression::open(&*self.disk, &path)?, &mut each)?;
         }
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! Serves the admin API over HTTP and mutual TLS, with RFC 9457 errors.
 //!
-//! Handlers only translate between HTTP and the operations in [`crate::api`]. A request's identity comes from its
+//! Handlers only translate between HTTP and the operations in [`crate::service`]. A request's identity comes from its
 //! connection's certificate. This layer limits headers, bodies, request rates and response times.
 
-mod answer;
+mod responses;
 mod audit;
 mod cluster;
 mod dispatch;
@@ -20,12 +20,12 @@ mod routes;
 mod rules;
 mod sessions;
 
-pub use answer::Limiter;
+pub use responses::Limiter;
 pub use dispatch::Dispatcher;
 pub use routes::{ROUTES, Route};
 pub(crate) use routes::route;
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::caller::{Caller, Permission, check};
 use crate::health;
 use axum::Router;
@@ -76,13 +76,13 @@ pub fn dispatcher(api: Api, limiter: Limiter, stop: CancellationToken) -> Dispat
 
 fn router(web: HttpState) -> Router {
     let v1 = routes::router(&web)
-        .fallback(answer::no_route)
-        .method_not_allowed_fallback(answer::no_method)
+        .fallback(responses::no_route)
+        .method_not_allowed_fallback(responses::no_method)
         .with_state(web.clone());
     health::routes(web.api.clone())
         .route_layer(middleware::from_fn_with_state(web.clone(), guard_health))
         .merge(v1)
-        .layer(middleware::from_fn_with_state(web, answer::middleware))
+        .layer(middleware::from_fn_with_state(web, responses::middleware))
 }
 
 /// Rejects a certificate without a role. Reads only local state, so that a node without a quorum can be scraped.

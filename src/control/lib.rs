@@ -1,12 +1,12 @@
 //! The control plane of a node: the admin API, failure detection and the failover controller.
 //!
-//! Start with [`log`] (the interface to Raft), then [`caller`] and [`authz`] (authorization), [`api`] (operations),
+//! Start with [`log`] (the interface to Raft), then [`caller`] and [`authz`] (authorization), [`service`] (operations),
 //! [`http`] (routes), [`peer_rpc`] (requests between nodes), [`views`], [`detector`], [`controller`] and [`notifier`].
 //!
 //! Decisions are made in `core::decide`, and consensus is in `cryptorun-raft`.
 
 pub mod access_denials;
-pub mod api;
+pub mod service;
 pub mod authz;
 pub mod caller;
 mod clock_sync;

@@ -11,7 +11,7 @@ mod incidents;
 mod no_quorum;
 mod reminder;
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::drivers::DeliveryError;
 use crate::log::{Proposal, read_machine};
 use cryptorun_core::machine::notify::due::calls;

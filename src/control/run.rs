@@ -1,6 +1,6 @@
 //! `cryptorun node`: starts, runs and shuts down one control plane node.
 
-use crate::api::{Api, ApiDeps, PeerAddress};
+use crate::service::{Api, ApiDeps, PeerAddress};
 use crate::caller::node_number;
 use crate::drivers::Drivers;
 use crate::history::ReportHistory;

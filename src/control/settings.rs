@@ -9,17 +9,17 @@
 mod cluster;
 mod node;
 mod notify;
-mod printed;
+mod config_show;
 mod sources;
 mod sources_effects;
-mod written;
+mod writer;
 
 pub use cluster::{cluster_of, read_cluster, read_cluster_text, sources_beside};
 pub use node::{
     NodeListeners, NodeSettings, PeerSettings, is_name, node_of, read_node, read_node_text,
 };
 pub use sources::{DataSources, Dataset, read_sources, read_sources_text, sources_of};
-pub use written::{InvalidConfig, check_cluster, write_cluster};
+pub use writer::{InvalidConfig, check_cluster, write_cluster};
 
 #[cfg(test)]
 mod tests;

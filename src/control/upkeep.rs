@@ -1,7 +1,7 @@
 //! The leader's maintenance loop: completes interrupted membership changes, moves leadership to the preferred region,
 //! and checks that all nodes have the same state.
 
-use crate::api::Api;
+use crate::service::Api;
 use cryptorun_core::controller::leader_preference::PreferenceTracker;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::types::region::RegionName;

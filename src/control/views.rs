@@ -13,7 +13,7 @@ pub use scopes::{
     sinks_of,
 };
 
-use crate::api::can_approve_rule;
+use crate::service::can_approve_rule;
 use crate::caller::Caller;
 use crate::log::{ReadInfo, Voters};
 use cryptorun_core::controller::incident::{ActiveIncident, LocalView, incidents};

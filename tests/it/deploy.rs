@@ -1,6 +1,6 @@
 //! Tests of `cryptorun deploy`, `pki renew` and contexts.
 
-use crate::site::{DeploymentFolder, EAST_BUNDLE};
+use crate::deployment_folder::{DeploymentFolder, EAST_BUNDLE};
 use cryptorun_platform::pki::IssuedCertificate;
 use std::os::unix::fs::PermissionsExt;
 

@@ -13,6 +13,6 @@ mod program;
 mod proxy;
 mod setup_mistakes;
 mod shipped_files;
-mod site;
+mod deployment_folder;
 mod version;
-mod written_forms;
+mod settings_formats;

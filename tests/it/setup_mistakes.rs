@@ -1,6 +1,6 @@
 //! Tests that `config check` or `doctor` names the cause of each common setup mistake.
 
-use crate::site::{DeploymentFolder, EAST_BUNDLE};
+use crate::deployment_folder::{DeploymentFolder, EAST_BUNDLE};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 

@@ -1,6 +1,6 @@
 //! Probes of the control path: this node pings every other node once a second.
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::clock_sync::is_clock_wrong;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};

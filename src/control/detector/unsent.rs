@@ -3,7 +3,7 @@
 //! This lets `simulate` show the isolated side's view on every node. No decision depends on these reports. Only the
 //! newest [`MAX_BUFFERED`] are kept, and after a restart they exist only in this node's own history.
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::history::OwnReport;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use futures_util::future::join_all;

@@ -2,7 +2,7 @@
 
 use super::extract::parse_optional_time;
 use super::{ApiCall, Json, JsonResult};
-use crate::api::AuditQuery;
+use crate::service::AuditQuery;
 use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::model::audit::{AuditFilter, Proof, Signed};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};

@@ -4,7 +4,7 @@
 //! Invariant: both paths apply the same checks in the same order (rate, timeout, identity, role, path, query, body),
 //! and produce the same responses and metrics. An unusually written URL goes through the router.
 
-use super::answer::with_request_limits;
+use super::responses::with_request_limits;
 use super::extract::{parse_body, parse_query, read_body};
 use super::reads::one_scope;
 use super::{HttpState, route};

@@ -1,7 +1,7 @@
 //! Parses a request's caller, idempotency key, path, query and body.
 
 use super::{BODY_BYTES_MAX, HttpState};
-use crate::api::{Api, ReadQuery};
+use crate::service::{Api, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use axum::BoxError;

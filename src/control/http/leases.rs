@@ -8,7 +8,7 @@
 
 use super::sessions::event_stream;
 use super::{ApiCall, HttpState};
-use crate::api::Api;
+use crate::service::Api;
 use crate::problem::{ApiError, ApiResult};
 use crate::watch::{LeaseWatch, WatchStart};
 use axum::extract::State;

@@ -2,7 +2,7 @@
 
 use super::extract::ScopeQuery;
 use super::{ApiCall, HttpState, Json, JsonResult};
-use crate::api::{ReadQuery, StatusInputs};
+use crate::service::{ReadQuery, StatusInputs};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use axum::body::Bytes;

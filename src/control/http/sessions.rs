@@ -1,7 +1,7 @@
 //! HTTP handlers for sessions. Each streamed `directives` event is a full list that replaces the previous one.
 
 use super::{ApiCall, HttpState, Json, JsonResult};
-use crate::api::KnownVersions;
+use crate::service::KnownVersions;
 use crate::problem::{ApiResult};
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};

@@ -1,7 +1,7 @@
 //! Delivers a notice from every node: a test, because any node may lead next, and a traffic command, because each
 //! host may have its own load balancer.
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::drivers::{DELIVERY_TIMEOUT, DeliveryError};
 use crate::log::MemberView;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};

@@ -1,6 +1,6 @@
 //! Records the start and the end of incidents while this node leads.
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::log::Proposal;
 use cryptorun_core::controller::incident::{LocalView, incidents, open_incident_commands};
 use cryptorun_core::machine::Machine;

@@ -3,7 +3,7 @@
 //! A node cannot tell a lost quorum from its own region being cut off. Its alert therefore has the name of its region,
 //! like the alert that a leader would open for that region, and receivers merge the two.
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::views::diagnoses;
 use cryptorun_core::controller::incident::incidents;
 use cryptorun_core::machine::notify::incidents::{page, resolve};

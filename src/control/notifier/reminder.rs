@@ -4,7 +4,7 @@
 //! repeating them. It does not know the alerts resolved just before it took over, but those expire once they are not
 //! repeated. Reminders add nothing to the Raft log or the audit log.
 
-use crate::api::Api;
+use crate::service::Api;
 use crate::drivers::DeliveryError;
 use crate::log::read_machine;
 use cryptorun_core::machine::Machine;

@@ -1,7 +1,7 @@
 //! Handles requests from other nodes.
 
 use super::messages::{ForwardError, MemberProgress, PeerReply, PeerRequest, Propose, encode};
-use crate::api::Api;
+use crate::service::Api;
 use crate::authz::{authorize, is_forwardable};
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::log::{Committed, ForwardHandler, MemberView, Proposal};

@@ -2,7 +2,7 @@
 
 use super::node::{is_name, region_field};
 use super::notify::{check_on_silence, notify, on_silence, traffic};
-use super::printed;
+use super::config_show;
 use super::sources::{DataSources, error_rate_permille, read_sources};
 use cryptorun_core::model::application::ServiceGrants;
 use cryptorun_core::model::config::edit::format_duration;
@@ -48,8 +48,8 @@ pub fn cluster_of(
     file: Reader,
     sources: Option<&DataSources>,
 ) -> Result<ClusterConfig, SettingsProblems> {
-    match printed::is_printed(&file) {
-        true => printed::read(&file),
+    match config_show::is_printed(&file) {
+        true => config_show::read(&file),
         false => file.build(|r| cluster(r, sources)),
     }
 }

@@ -1,7 +1,7 @@
 //! Application scopes through the API: grants, isolation from the data tiers, promotions and watches.
 
 use super::world::{EAST, WEST, World, caller, config, person};
-use crate::api::ReadQuery;
+use crate::service::ReadQuery;
 use crate::caller::Caller;
 use crate::log::ReplicatedLog;
 use crate::problem::{ApiResult};

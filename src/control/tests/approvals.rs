@@ -1,6 +1,6 @@
 //! Tests that invalid approvals are refused with a reason and audited.
 
-use super::story::{Scenario, warm};
+use super::scenario::{Scenario, warm};
 use super::world::{EAST, WEST, person};
 use crate::access_denials;
 use cryptorun_core::model::audit::AuditEntry;

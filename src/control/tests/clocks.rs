@@ -1,6 +1,6 @@
 //! Tests of a node whose host has a wrong wall clock.
 
-use super::story::{Scenario, warm};
+use super::scenario::{Scenario, warm};
 use super::world::{EAST};
 use crate::log::ReplicatedLog;
 use cryptorun_core::model::slo::Level;

@@ -1,6 +1,6 @@
 //! Tests that a dry run changes nothing, for any request in any state.
 
-use super::story::Scenario;
+use super::scenario::Scenario;
 use super::world::{EAST, WEST, person};
 use cryptorun_core::model::promotion::PromotionId;
 

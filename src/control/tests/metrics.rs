@@ -1,6 +1,6 @@
 //! Tests of a node's metrics and the alerting rules that use them.
 
-use super::story::Scenario;
+use super::scenario::Scenario;
 use super::world::{EAST, World};
 use crate::metrics;
 use cryptorun_core::model::promotion::{PromotionId, StepState};

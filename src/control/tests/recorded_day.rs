@@ -1,6 +1,6 @@
 //! Records a full day of three regions second by second, and replays it.
 
-use super::story::{EU, Scenario};
+use super::scenario::{EU, Scenario};
 use super::world::{EAST, WEST, World, simulation};
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use cryptorun_core::model::promotion::PromotionId;

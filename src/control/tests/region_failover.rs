@@ -1,6 +1,6 @@
 //! Tests that one request per approver fails over all scopes of a lost region.
 
-use super::story::{Scenario, warm};
+use super::scenario::{Scenario, warm};
 use super::world::{EAST};
 use cryptorun_core::controller::region_failover::FailoverTarget;
 use cryptorun_core::types::position::Hash;

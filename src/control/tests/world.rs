@@ -1,7 +1,7 @@
 //! Test fixture: a cluster on one node, with users, workers and a manual clock.
 
 use super::solo_log::SoloLog;
-use crate::api::{Api, ApiDeps, KnownVersions, PeerAddress};
+use crate::service::{Api, ApiDeps, KnownVersions, PeerAddress};
 use crate::caller::Caller;
 use crate::drivers::{DeliveryError, NotificationSender, redacted_destination};
 use crate::history::ReportHistory;

@@ -3,7 +3,7 @@
 //! The input is converted to the `cluster.yaml` format first, so that it passes the same validation.
 
 use super::cluster::cluster;
-use super::written::write_cluster;
+use super::writer::write_cluster;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_platform::settings::{Reader, SettingsProblems};
 use serde_json::{Map, Value as Json};

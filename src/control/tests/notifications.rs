@@ -1,6 +1,6 @@
 //! Tests of notification delivery, escalation and status.
 
-use super::story::Scenario;
+use super::scenario::Scenario;
 use super::world::{EAST, World, driver, person};
 use crate::notifier;
 use cryptorun_core::model::notify::Way;

@@ -2,7 +2,7 @@
 //! and the simulation of the recorded history.
 
 use super::world::{EAST, WEST, World, caller, config, person, simulation, worker};
-use crate::api::simulate_offline;
+use crate::service::simulate_offline;
 use crate::log::{Proposal, ReplicatedLog, read_machine};
 use crate::{controller, recorder};
 use cryptorun_core::controller::directive::{Directive, Want};

@@ -1,7 +1,7 @@
 //! Tests the shipped settings files as users, editors and template engines might save them. Each variant must parse to
 //! the same settings, or be rejected with a message that names the cause.
 
-use crate::site::{DeploymentFolder, EAST_BUNDLE};
+use crate::deployment_folder::{DeploymentFolder, EAST_BUNDLE};
 use cryptorun_control::settings::{cluster_of, node_of, sources_of};
 use cryptorun_platform::settings::{Reader, SettingsProblems};
 use cryptorun_worker::app::settings::read_worker_from;
