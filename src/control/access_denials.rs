@@ -7,7 +7,7 @@
 //!     fill the log. The first entry of its next window says how many were dropped.
 //!  3. Without a leader, only the newest [`MAX_PENDING`] denials are kept.
 
-use crate::service::Api;
+use crate::service::Service;
 use cryptorun_core::model::command::{Command, TurnedAway};
 use cryptorun_core::model::users::Actor;
 use cryptorun_platform::{boxed, lock};
@@ -46,34 +46,34 @@ struct RecentDenials {
 }
 
 impl AccessDenialLog {
-    pub fn record(&self, now: BootTime, actor: Actor, subject: &str, why: &str) {
+    pub fn record(&self, now: BootTime, actor: Actor, subject: &str, reason: &str) {
         let mut state = self.state();
-        let over = |recent: &RecentDenials| now - recent.since >= WINDOW;
+        let is_expired = |recent: &RecentDenials| now - recent.since >= WINDOW;
         if state.recent.len() >= IDENTITIES_MAX {
-            state.recent.retain(|_, recent| !over(recent));
+            state.recent.retain(|_, recent| !is_expired(recent));
         }
-        let begun = || RecentDenials { since: now, recorded: BTreeSet::new(), dropped: 0 };
-        let recent = state.recent.entry(actor.clone()).or_insert_with(begun);
-        let mut why = why.to_owned();
-        if over(recent) {
+        let new_window = || RecentDenials { since: now, recorded: BTreeSet::new(), dropped: 0 };
+        let recent = state.recent.entry(actor.clone()).or_insert_with(new_window);
+        let mut reason = reason.to_owned();
+        if is_expired(recent) {
             if recent.dropped > 0 {
-                why = format!("{why}; {} before it were not written down", recent.dropped);
+                reason = format!("{reason}; {} before it were not written down", recent.dropped);
             }
-            *recent = begun();
+            *recent = new_window();
         }
-        let said = (subject.to_owned(), why.clone());
-        if recent.recorded.contains(&said) {
+        let denial = (subject.to_owned(), reason.clone());
+        if recent.recorded.contains(&denial) {
             return;
         }
         if recent.recorded.len() == MAX_PER_WINDOW {
             recent.dropped += 1;
             return;
         }
-        recent.recorded.insert(said);
+        recent.recorded.insert(denial);
         if state.waiting.len() == MAX_PENDING {
             state.waiting.pop_front();
         }
-        state.waiting.push_back(TurnedAway::new(actor, subject, &why));
+        state.waiting.push_back(TurnedAway::new(actor, subject, &reason));
         drop(state);
         self.queued.notify_one();
     }
@@ -92,21 +92,21 @@ impl AccessDenialLog {
     }
 }
 
-impl Api {
+impl Service {
     /// Queues an access denial for the audit log.
-    pub(crate) fn record_denial(&self, actor: Actor, subject: &str, why: &str) {
-        self.state.access_denials.record(self.boot_time(), actor, subject, why);
+    pub(crate) fn record_denial(&self, actor: Actor, subject: &str, reason: &str) {
+        self.state.access_denials.record(self.boot_time(), actor, subject, reason);
     }
 }
 
 /// Proposes queued denials to the log until the task is aborted.
 #[boxed]
-pub async fn run(api: Api) {
-    let me = Actor::Node(api.log().node());
+pub async fn run(service: Service) {
+    let me = Actor::Node(service.log().node());
     loop {
-        let command = Command::TurnedAway(api.state.access_denials.next().await);
+        let command = Command::TurnedAway(service.state.access_denials.next().await);
         // A retry after an unknown outcome is safe: the denial is audited only once.
-        while let Err(error) = api.propose(me.clone(), None, command.clone()).await {
+        while let Err(error) = service.propose(me.clone(), None, command.clone()).await {
             if !error.is_retryable() {
                 tracing::warn!(%error, "cannot audit an access denial");
                 break;
@@ -117,10 +117,10 @@ pub async fn run(api: Api) {
 }
 
 /// Queues an audit entry for each certificate rejected at this process's ports, until the channel closes.
-pub async fn watch_logins(api: Api, mut logins: mpsc::Receiver<DeniedLogin>) {
-    let me = Actor::Node(api.log().node());
+pub async fn watch_logins(service: Service, mut logins: mpsc::Receiver<DeniedLogin>) {
+    let me = Actor::Node(service.log().node());
     while let Some(login) = logins.recv().await {
-        api.record_denial(me.clone(), "login", &login.to_string());
+        service.record_denial(me.clone(), "login", &login.to_string());
     }
 }
 

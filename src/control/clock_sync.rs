@@ -3,7 +3,7 @@
 //! The method depends on the host, so `set_clock` in `node.yaml` names the program to run. It may step the clock,
 //! because leases use monotonic time.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::drivers::command;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{CLOCK_CRITICAL_MS, Class, Diagnosis, diagnose, offset};
@@ -19,16 +19,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `program` whenever this region's clock is wrong, at most every ten minutes. Returns if it is empty.
-pub async fn run(api: Api, program: Vec<String>) {
+pub async fn run(service: Service, program: Vec<String>) {
     let mut last: Option<BootTime> = None;
     while !program.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let now = api.boot_time();
+        let now = service.boot_time();
         if last.is_some_and(|last| now - last < RETRY_INTERVAL) {
             continue;
         }
         let Some(why) =
-            api.read_machine(|machine, _| own_clock_fault(&diagnose(machine), api.region()))
+            service.read_machine(|machine, _| own_clock_fault(&diagnose(machine), service.region()))
         else {
             continue;
         };

@@ -88,8 +88,8 @@ async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible
         loop {
             let idle = under_way.is_empty();
             tokio::select! {
-                Some((tried, outcome)) = under_way.next() => {
-                    record_outcome(&mut memory, tried, outcome, platform)?;
+                Some((proposed, outcome)) = under_way.next() => {
+                    record_outcome(&mut memory, proposed, outcome, platform)?;
                 }
                 changed = last_change.changed(), if idle => {
                     changed.map_err(stopped)?;
@@ -127,17 +127,17 @@ fn has_new_input(log: &dyn ReplicatedLog, seen: &mut u64) -> bool {
 /// Records the result of a proposal. Fails if leadership was lost or the log has stopped.
 fn record_outcome(
     memory: &mut RecentProposals,
-    tried: ProposedCommand,
+    proposed: ProposedCommand,
     outcome: Result<Committed, ProposeError>,
     platform: &Platform,
 ) -> Result<(), LeadershipEnd> {
-    memory.pending.remove(&tried.key);
+    memory.pending.remove(&proposed.key);
     match outcome {
         Ok(committed) => match committed.answer {
-            Ok(_) => tracing::debug!(command = tried.name, index = committed.index, "did"),
+            Ok(_) => tracing::debug!(command = proposed.name, index = committed.index, "did"),
             Err(refusal) => {
-                tracing::debug!(command = tried.name, %refusal, "was refused");
-                memory.refused(tried.key, platform.clock.boot());
+                tracing::debug!(command = proposed.name, %refusal, "was refused");
+                memory.refused(proposed.key, platform.clock.boot());
             }
         },
         Err(ProposeError::Stopped) => return Err(LeadershipEnd::Stopped),
@@ -150,8 +150,8 @@ fn record_outcome(
             | ProposeError::OutcomeUnknown
             | ProposeError::TooLarge { .. }),
         ) => {
-            tracing::warn!(command = tried.name, %error, "could not be proposed");
-            memory.refused(tried.key, platform.clock.boot());
+            tracing::warn!(command = proposed.name, %error, "could not be proposed");
+            memory.refused(proposed.key, platform.clock.boot());
         }
     }
     Ok(())
@@ -167,8 +167,8 @@ async fn propose(
     log: &dyn ReplicatedLog,
     command: Command,
 ) -> (ProposedCommand, Result<Committed, ProposeError>) {
-    let tried = ProposedCommand { name: command.as_str(), key: dedup_key(&command) };
-    (tried, log.propose(Proposal::new(Actor::Controller, command)).await)
+    let proposed = ProposedCommand { name: command.as_str(), key: dedup_key(&command) };
+    (proposed, log.propose(Proposal::new(Actor::Controller, command)).await)
 }
 
 fn all_commands(machine: &Machine) -> Vec<Command> {
@@ -237,8 +237,8 @@ struct RecentProposals {
 impl RecentProposals {
     fn may_try(&self, command: &Command, now: BootTime) -> bool {
         let key = dedup_key(command);
-        let lately = self.refused.get(&key).is_some_and(|at| now - *at < REFUSAL_BACKOFF);
-        !lately && !self.pending.contains(&key)
+        let is_backing_off = self.refused.get(&key).is_some_and(|at| now - *at < REFUSAL_BACKOFF);
+        !is_backing_off && !self.pending.contains(&key)
     }
 
 
@@ -250,13 +250,13 @@ impl RecentProposals {
 
 /// Returns a key that identifies a command, ignoring fields that change constantly, such as times and reasons.
 fn dedup_key(command: &Command) -> String {
-    let word = command.as_str();
+    let name = command.as_str();
     match command {
-        Command::RequestPromotion(c) => format!("{word} {} {} {}", c.kind, c.scope, c.to),
-        Command::Rollback(c) => format!("{word} {} {:?}", c.scope, c.promotion),
-        Command::StepFailed(c) => format!("{word} {} {} {}", c.promotion, c.step, c.attempt),
-        Command::StepDone(c) => format!("{word} {} {} {}", c.promotion, c.step, c.attempt),
-        Command::SetLink(c) => format!("{word} {}", c.region),
+        Command::RequestPromotion(c) => format!("{name} {} {} {}", c.kind, c.scope, c.to),
+        Command::Rollback(c) => format!("{name} {} {:?}", c.scope, c.promotion),
+        Command::StepFailed(c) => format!("{name} {} {} {}", c.promotion, c.step, c.attempt),
+        Command::StepDone(c) => format!("{name} {} {} {}", c.promotion, c.step, c.attempt),
+        Command::SetLink(c) => format!("{name} {}", c.region),
         other => format!("{other:?}"),
     }
 }

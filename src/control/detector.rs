@@ -4,7 +4,7 @@
 //! data path (workers' reports about other regions). It only collects facts, which `diagnose` interprets.
 //!
 //! Invariants:
-//!  1. It reports at most once a second, and at least every [`REPORT_EVERY`] or half of `limits.report_fresh`.
+//!  1. It reports at most once a second, and at least every [`REPORT_INTERVAL`] or half of `limits.report_fresh`.
 //!  2. An uncommitted report is still written to the history, which keeps the isolated side's view of a partition.
 //!  3. A node reports its own stalls, and does not count them as silence from other nodes.
 
@@ -13,7 +13,7 @@ mod stalls;
 mod unsent;
 mod workers;
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Report};
@@ -33,65 +33,65 @@ use std::time::Duration;
 use unsent::UnsentReports;
 
 /// How often others are probed, and the shortest time between two reports.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two reports while nothing changes.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Workers renew more often, so a state without a newer entry has fallen behind.
-const STATE_CURRENT_FOR: Millis = Millis::secs(5);
+const CURRENT_STATE_AGE_MAX: Millis = Millis::secs(5);
 /// A proposal that takes longer is abandoned, because the next report replaces it.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Probes and reports until the log stops.
 #[boxed]
-pub async fn detect(api: Api) {
+pub async fn detect(service: Service) {
     let stalls = Stalls::default();
     tokio::select! {
-        () = stalls.run(&*api.deps().platform.clock) => {}
-        () = probe_and_report(&api, &stalls) => {}
+        () = stalls.run(&*service.deps().platform.clock) => {}
+        () = probe_and_report(&service, &stalls) => {}
     }
 }
 
-async fn probe_and_report(api: &Api, stalls: &Stalls) {
-    let clock = api.deps().platform.clock.clone();
+async fn probe_and_report(service: &Service, stalls: &Stalls) {
+    let clock = service.deps().platform.clock.clone();
     let mut probes = Probes::default();
     let mut last: Option<(BootTime, ReportSummary)> = None;
     let mut counted = ResponseCounts::default();
     let mut unsent = UnsentReports::default();
-    let leadership = api.log().leadership();
+    let leadership = service.log().leadership();
     loop {
         let began = clock.boot();
-        probes.probe_all(api).await;
+        probes.probe_all(service).await;
         probes.record_stall(stalls.take_unreported());
-        let answers = counted.recent(&api.deps().metrics, clock.boot());
+        let answers = counted.recent(&service.deps().metrics, clock.boot());
         let (longest, all) = stalls.recent(clock.boot());
-        let (report, every) = api.read_machine(|machine, _| {
-            let now = (clock.boot(), api.cluster_time());
-            let report = build_report(api, machine, &probes, now).map(|report| RegionReport {
+        let (report, every) = service.read_machine(|machine, _| {
+            let now = (clock.boot(), service.cluster_time());
+            let report = build_report(service, machine, &probes, now).map(|report| RegionReport {
                 answers,
                 stood_still: longest.into(),
                 held_up: all.into(),
                 ..report
             });
-            (report, report_every(machine))
+            (report, report_interval(machine))
         });
         if let Some(report) = report {
-            let shape = ReportSummary::of(&report);
+            let summary = ReportSummary::of(&report);
             // Report every round during an outage, because decisions wait for its duration to reach a threshold.
             let due = last.as_ref().is_none_or(|(at, known)| {
-                *known != shape || shape.any_path_down || clock.boot() - *at >= every
+                *known != summary || summary.any_path_down || clock.boot() - *at >= every
             });
             if due {
                 let sent_at = clock.boot();
-                let own_report = propose(api, report).await;
+                let own_report = propose(service, report).await;
                 // If the report was not committed, report again in the next round.
-                last = own_report.committed.is_some().then_some((sent_at, shape));
+                last = own_report.committed.is_some().then_some((sent_at, summary));
                 match own_report.committed {
-                    Some(_) => unsent.send(api, |node| probes.is_responding(node)).await,
+                    Some(_) => unsent.send(service, |node| probes.is_responding(node)).await,
                     None => unsent.keep(probes.nodes(), &own_report),
                 }
             }
         }
-        tokio::time::sleep(PROBE_EVERY.saturating_sub(clock.boot() - began)).await;
+        tokio::time::sleep(PROBE_INTERVAL.saturating_sub(clock.boot() - began)).await;
         if leadership.has_changed().is_err() {
             return; // The log has stopped.
         }
@@ -118,28 +118,28 @@ impl ResponseCounts {
     }
 }
 
-fn report_every(machine: &Machine) -> Duration {
+fn report_interval(machine: &Machine) -> Duration {
     let fresh = machine.cluster().map(|cluster| cluster.config.limits.report_fresh);
-    fresh.map_or(REPORT_EVERY, |fresh| REPORT_EVERY.min(fresh.to_duration() / 2))
+    fresh.map_or(REPORT_INTERVAL, |fresh| REPORT_INTERVAL.min(fresh.to_duration() / 2))
 }
 
 /// Builds this region's report. Returns `None` before the cluster is initialized.
 fn build_report(
-    api: &Api,
+    service: &Service,
     machine: &Machine,
     probes: &Probes,
     (now, wall): (BootTime, WallTime),
 ) -> Option<RegionReport> {
     let config = &machine.cluster()?.config;
     let region_of = |node| config.region_of(node).cloned();
-    let own = api.region();
+    let own = service.region();
     let workers: Vec<(&Session, Millis)> = machine
         .live_workers()
         .filter(|session| session.region == *own)
         .map(|session| (session, machine.now().log.since(session.renewed_at)))
         .collect();
     // A node that the leader does not reach has only old reports of its workers, whose feeds may be back.
-    let is_current = wall.since(machine.now().wall) <= STATE_CURRENT_FOR;
+    let is_current = wall.since(machine.now().wall) <= CURRENT_STATE_AGE_MAX;
     let mut feeds = workers::best_feeds(&workers);
     feeds.retain(|_, feed| feed.live || is_current);
     Some(RegionReport {
@@ -183,11 +183,11 @@ impl ReportSummary {
 }
 
 /// Proposes a report, and appends it to the history whether or not it is committed.
-async fn propose(api: &Api, report: RegionReport) -> OwnReport {
-    let region = api.region().clone();
+async fn propose(service: &Service, report: RegionReport) -> OwnReport {
+    let region = service.region().clone();
     let command = Command::Report(Report { region: region.clone(), report: report.clone() });
-    let actor = Actor::Node(api.log().node());
-    let proposed = api.propose(actor, None, command);
+    let actor = Actor::Node(service.log().node());
+    let proposed = service.propose(actor, None, command);
     let committed = match tokio::time::timeout(PROPOSE_TIMEOUT, proposed).await {
         Ok(Ok(committed)) => match committed.answer {
             Ok(_) => Some(committed.index),
@@ -201,6 +201,6 @@ async fn propose(api: &Api, report: RegionReport) -> OwnReport {
     let own = OwnReport { region, report, committed };
     let line = HistoryLine { at: own.report.wall, what: LineBody::Report(Box::new(own.clone())) };
     // The recorder logs failures to write the history.
-    let _ = api.deps().history.append(&line);
+    let _ = service.deps().history.append(&line);
     own
 }

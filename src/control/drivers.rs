@@ -122,8 +122,8 @@ impl Drivers {
 
     fn may_run(&self, argv: &[String]) -> Result<(), DeliveryError> {
         let program = Path::new(argv.first().map_or("", String::as_str));
-        let climbs = program.components().any(|part| part == Component::ParentDir);
-        match !climbs && self.programs.iter().any(|allowed| program.starts_with(allowed)) {
+        let has_parent_component = program.components().any(|part| part == Component::ParentDir);
+        match !has_parent_component && self.programs.iter().any(|allowed| program.starts_with(allowed)) {
             true => Ok(()),
             false => Err(failed(format!(
                 "this node may not run {}: add it or its folder to `programs` in node.yaml",

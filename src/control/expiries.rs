@@ -1,6 +1,6 @@
 //! Collects the expiry of every process's certificate, CAs and revocation lists, for `status`.
 
-use crate::service::Api;
+use crate::service::Service;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Credentials, Expiry};
 use cryptorun_platform::{boxed, lock};
@@ -35,20 +35,20 @@ impl Expiries {
 
 /// Polls all nodes and workers. A process that does not answer is left to the failure detector.
 #[boxed]
-pub(crate) async fn poll(api: Api, workers: HttpsClient) {
+pub(crate) async fn poll(service: Service, workers: HttpsClient) {
     loop {
-        let nodes = api.certs().await.unwrap_or_default().into_iter();
+        let nodes = service.certs().await.unwrap_or_default().into_iter();
         let mut found: Vec<(String, Vec<Expiry>)> = nodes
             .filter_map(|it| Some((format!("node in {}", it.region), it.credentials?.expiries)))
             .collect();
-        let sessions: Vec<_> = api.read_machine(|machine, _| {
+        let sessions: Vec<_> = service.read_machine(|machine, _| {
             machine.live_workers().map(|it| (it.region.clone(), it.addresses.api.clone())).collect()
         });
         let answers = sessions.into_iter().map(async |(region, address)| {
             Some((format!("worker in {region}"), worker_expiries(&workers, &address).await?))
         });
         found.extend(join_all(answers).await.into_iter().flatten());
-        *lock(&api.state.expiries.0) = found;
+        *lock(&service.state.expiries.0) = found;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

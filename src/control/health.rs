@@ -4,7 +4,7 @@
 //! means no, and the body gives the cause. The plain port is unauthenticated, so responses contain no user names,
 //! request reasons or data positions.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::http::json::Json;
 use crate::views;
 use axum::Router;
@@ -21,7 +21,7 @@ use cryptorun_platform::settings::parse_seconds;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub fn routes(api: Api) -> Router {
+pub fn routes(service: Service) -> Router {
     Router::new()
         .route("/live", get(live))
         .route("/ready", get(ready))
@@ -31,7 +31,7 @@ pub fn routes(api: Api) -> Router {
         .route("/partition", get(partition))
         .route("/health", get(full_report))
         .route("/metrics", get(metrics))
-        .with_state(api)
+        .with_state(service)
 }
 
 /// The response to `GET /health`.
@@ -59,24 +59,24 @@ async fn live() -> &'static str {
     "live\n"
 }
 
-fn verdict(yes: bool, text: String) -> Response {
+fn probe_response(yes: bool, text: String) -> Response {
     let status = if yes { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, format!("{text}\n")).into_response()
 }
 
-async fn ready(State(api): State<Api>) -> Response {
-    let (ready, why) = api.readiness();
-    verdict(ready, why.to_owned())
+async fn ready(State(service): State<Service>) -> Response {
+    let (ready, why) = service.readiness();
+    probe_response(ready, why.to_owned())
 }
 
-async fn leader(State(api): State<Api>) -> Response {
-    let now = *api.log().leadership().borrow();
+async fn leader(State(service): State<Service>) -> Response {
+    let now = *service.log().leadership().borrow();
     let text = match now.leader {
         _ if now.may_propose => "this node is the leader".to_owned(),
         Some(leader) => format!("node {leader} leads"),
         None => "no leader is known".to_owned(),
     };
-    verdict(now.may_propose, text)
+    probe_response(now.may_propose, text)
 }
 
 #[derive(Deserialize)]
@@ -84,22 +84,22 @@ struct HolderQuery {
     scope: String,
 }
 
-async fn holder(State(api): State<Api>, Query(query): Query<HolderQuery>) -> Response {
+async fn holder(State(service): State<Service>, Query(query): Query<HolderQuery>) -> Response {
     let Ok(id) = query.scope.parse::<ScopeId>() else {
         return (StatusCode::BAD_REQUEST, "scope must be like warm/global\n").into_response();
     };
-    let region = api.region().clone();
+    let region = service.region().clone();
     // Without a quorum, a lease that looks live here may already belong to another region.
-    let partitioned = api.partition().partition_mode;
-    let holder = api.read_machine(|machine, _| {
+    let partitioned = service.partition().partition_mode;
+    let holder = service.read_machine(|machine, _| {
         let scope = machine.scopes().get(&id)?;
         Some(views::live_holder(machine, scope).map(|session| session.region.clone()))
     });
     match holder {
         None => (StatusCode::NOT_FOUND, format!("no scope {id}\n")).into_response(),
-        Some(None) => verdict(false, format!("nobody holds {id}")),
+        Some(None) => probe_response(false, format!("nobody holds {id}")),
         Some(Some(holder)) => {
-            verdict(holder == region && !partitioned, format!("{holder} holds {id}"))
+            probe_response(holder == region && !partitioned, format!("{holder} holds {id}"))
         }
     }
 }
@@ -110,7 +110,7 @@ struct LagQuery {
     max: String,
 }
 
-async fn lag(State(api): State<Api>, Query(query): Query<LagQuery>) -> Response {
+async fn lag(State(service): State<Service>, Query(query): Query<LagQuery>) -> Response {
     let max = match parse_seconds(&query.max) {
         Ok(max) => Millis::from(max),
         Err(why) => {
@@ -118,9 +118,9 @@ async fn lag(State(api): State<Api>, Query(query): Query<LagQuery>) -> Response 
                 .into_response();
         }
     };
-    let wall = api.cluster_time();
-    let region = api.region().clone();
-    let worst = api.read_machine(|machine, _| {
+    let wall = service.cluster_time();
+    let region = service.region().clone();
+    let worst = service.read_machine(|machine, _| {
         machine
             .scopes()
             .values()
@@ -135,23 +135,23 @@ async fn lag(State(api): State<Api>, Query(query): Query<LagQuery>) -> Response 
     });
     match worst {
         None => (StatusCode::NOT_FOUND, format!("no {} scope here\n", query.tier)).into_response(),
-        Some(Millis(u64::MAX)) => verdict(false, "no data is reported here".to_owned()),
-        Some(age) => verdict(age <= max, format!("{age}")),
+        Some(Millis(u64::MAX)) => probe_response(false, "no data is reported here".to_owned()),
+        Some(age) => probe_response(age <= max, format!("{age}")),
     }
 }
 
-async fn partition(State(api): State<Api>) -> Json<PartitionState> {
-    Json(api.partition())
+async fn partition(State(service): State<Service>) -> Json<PartitionState> {
+    Json(service.partition())
 }
 
-async fn full_report(State(api): State<Api>) -> Response {
-    let (ready, _) = api.readiness();
-    let (lost, config_drift) = (api.log().quorum_lost_for(), api.config_drift());
-    let report = api.read_machine(|machine, index| HealthReport {
+async fn full_report(State(service): State<Service>) -> Response {
+    let (ready, _) = service.readiness();
+    let (lost, config_drift) = (service.log().quorum_lost_for(), service.config_drift());
+    let report = service.read_machine(|machine, index| HealthReport {
         ready,
-        leader: api.log().leadership().borrow().may_propose,
+        leader: service.log().leadership().borrow().may_propose,
         founded: machine.cluster().is_some(),
-        partition: api.partition_of(machine, lost),
+        partition: service.partition_of(machine, lost),
         index,
         scopes: machine.scopes().values().map(|scope| describe_scope(machine, scope)).collect(),
         diagnoses: views::diagnoses(machine, lost).iter().map(|d| d.class.to_string()).collect(),
@@ -167,16 +167,16 @@ fn describe_scope(machine: &Machine, scope: &Scope) -> (String, String) {
     (scope.id.to_string(), format!("{}, held by {holder}", scope.phase))
 }
 
-async fn metrics(State(api): State<Api>) -> Response {
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], api.deps().metrics.render()).into_response()
+async fn metrics(State(service): State<Service>) -> Response {
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], service.deps().metrics.render()).into_response()
 }
 
 /// Returns how long the quorum must be lost before partition mode begins: two election timeouts.
-fn partition_after(machine: &Machine) -> Millis {
+fn partition_mode_delay(machine: &Machine) -> Millis {
     machine.timing().map_or(Millis::secs(5), |timing| Millis(timing.election_max.0 * 2))
 }
 
-impl Api {
+impl Service {
     /// Returns whether this node is in partition mode, and for how long.
     pub fn partition(&self) -> PartitionState {
         // Call this outside `read_machine`, because the log may hold a lock during that closure.
@@ -186,7 +186,7 @@ impl Api {
 
     fn partition_of(&self, machine: &Machine, lost: Option<Millis>) -> PartitionState {
         let lost = lost.filter(|_| machine.cluster().is_some());
-        let partition_mode = lost.is_some_and(|lost| lost >= partition_after(machine));
+        let partition_mode = lost.is_some_and(|lost| lost >= partition_mode_delay(machine));
         PartitionState {
             partition_mode,
             since: lost.filter(|_| partition_mode),

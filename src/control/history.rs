@@ -92,7 +92,7 @@ impl LineHeader {
             (b",\"records\":{\"index\":", LineKind::Records),
         ];
         let (rest, kind) =
-            kinds.into_iter().find_map(|(word, kind)| Some((rest.strip_prefix(word)?, kind)))?;
+            kinds.into_iter().find_map(|(prefix, kind)| Some((rest.strip_prefix(prefix)?, kind)))?;
         let index = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let whole = kind == LineKind::Records && rest[index..].starts_with(b",\"whole\":true");
         Some(Self { at, kind: if whole { LineKind::Snapshot } else { kind } })
@@ -223,9 +223,9 @@ impl ReportHistory {
         let open = self.current().as_ref().map(|current| current.day.clone());
         let over = |day: &String| *day < day_of(now) && Some(day) != open.as_ref();
         for day in self.days()?.into_iter().filter(over) {
-            let (plain, packed) = (path_of(&day), compressed_path(&day));
-            if self.disk.exists(&plain)? && !self.disk.exists(&packed)? {
-                compression::compress(&*self.disk, &plain, &packed)?;
+            let (plain, compressed) = (path_of(&day), compressed_path(&day));
+            if self.disk.exists(&plain)? && !self.disk.exists(&compressed)? {
+                compression::compress(&*self.disk, &plain, &compressed)?;
             }
         }
         Ok(())
@@ -527,9 +527,9 @@ mod tests {
         let plain = std::fs::metadata(&path).unwrap().len();
         history.compress_past_days(WallTime(DAY_MS)).unwrap();
         assert!(!path.exists() && dir.path().join(path_of("1970-01-02")).exists());
-        let packed =
+        let compressed =
             std::fs::metadata(dir.path().join(compressed_path("1970-01-01"))).unwrap().len();
-        assert!(packed < plain / 5, "{packed} of {plain} bytes");
+        assert!(compressed < plain / 5, "{compressed} of {plain} bytes");
         assert_eq!(all(&history, 0, 2 * DAY_MS), lines);
 
         std::fs::write(&path, b"left by a crash").unwrap();

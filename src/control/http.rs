@@ -25,7 +25,7 @@ pub use dispatch::Dispatcher;
 pub use routes::{ROUTES, Route};
 pub(crate) use routes::route;
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::caller::{Caller, Permission, check};
 use crate::health;
 use axum::Router;
@@ -52,7 +52,7 @@ pub(crate) const OPENAPI: &str = include_str!("../../docs/openapi.json");
 pub(crate) struct HttpState(Arc<HttpStateInner>);
 
 pub(crate) struct HttpStateInner {
-    pub api: Api,
+    pub service: Service,
     pub limiter: Limiter,
     /// Ends streaming responses when the node shuts down.
     pub stop: CancellationToken,
@@ -68,18 +68,18 @@ impl Deref for HttpState {
 }
 
 /// Builds the request handler for the admin API and the health routes.
-pub fn dispatcher(api: Api, limiter: Limiter, stop: CancellationToken) -> Dispatcher {
+pub fn dispatcher(service: Service, limiter: Limiter, stop: CancellationToken) -> Dispatcher {
     let scope_cache = reads::ScopeCache::default();
-    let web = HttpState(Arc::new(HttpStateInner { api, limiter, stop, scope_cache }));
+    let web = HttpState(Arc::new(HttpStateInner { service, limiter, stop, scope_cache }));
     Dispatcher { router: router(web.clone()), web }
 }
 
 fn router(web: HttpState) -> Router {
     let v1 = routes::router(&web)
-        .fallback(responses::no_route)
-        .method_not_allowed_fallback(responses::no_method)
+        .fallback(responses::route_not_found)
+        .method_not_allowed_fallback(responses::method_not_allowed)
         .with_state(web.clone());
-    health::routes(web.api.clone())
+    health::routes(web.service.clone())
         .route_layer(middleware::from_fn_with_state(web.clone(), guard_health))
         .merge(v1)
         .layer(middleware::from_fn_with_state(web, responses::middleware))
@@ -89,7 +89,7 @@ fn router(web: HttpState) -> Router {
 async fn guard_health(State(web): State<HttpState>, request: Request, next: Next) -> Response {
     let may_read = |peer: &Peer| {
         let caller = Caller::new(Arc::clone(&peer.id), None)?;
-        web.api.read_machine(|machine, _| match machine.has_cluster_version(HEALTH_ROLE_SINCE) {
+        web.service.read_machine(|machine, _| match machine.has_cluster_version(HEALTH_ROLE_SINCE) {
             true => check(&caller.actor, machine, Permission::RoleOrWorker(Role::Reader), None, None),
             false => Ok(()),
         })

@@ -6,7 +6,7 @@
 //! Counters that alerts use start at 0 for every possible label value, because Prometheus sees no increase in a series
 //! that first appears at 1.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::peer_rpc::RejectReason;
 use crate::views;
 use cryptorun_core::machine::Machine;
@@ -24,21 +24,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex};
 
 /// Registers the control plane metrics. Counters include only events after this call.
-pub fn export(api: &Api, metrics: &Metrics) {
+pub fn export(service: &Service, metrics: &Metrics) {
     for reason in RejectReason::ALL {
         metrics.forwards_refused_total.add([reason.as_str()], 0);
     }
     let counted = Mutex::new(
-        api.read_machine(|machine, _| CounterBaseline::since(machine.now().log, machine)),
+        service.read_machine(|machine, _| CounterBaseline::since(machine.now().log, machine)),
     );
-    let api = api.clone();
+    let service = service.clone();
     metrics.on_render(move |metrics| {
-        let wall = api.cluster_time();
-        let partition = api.partition();
+        let wall = service.cluster_time();
+        let partition = service.partition();
         let in_partition = f64::from(u8::from(partition.partition_mode));
         metrics.partition_mode.set([partition.region.as_str()], in_partition);
-        let lost = api.log().quorum_lost_for();
-        api.read_machine(|machine, _| {
+        let lost = service.log().quorum_lost_for();
+        service.read_machine(|machine, _| {
             scopes(machine, wall, metrics);
             regions(machine, metrics);
             sinks(machine, metrics);
@@ -105,8 +105,8 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
         }
         if let Some(holder) = views::live_holder(machine, scope) {
             let stalled = holder.stalled.get(&scope.id);
-            let stood = stalled.map_or(Millis::ZERO, |stall| machine.now().log.since(stall.since));
-            metrics.no_progress_seconds.set([tier, group], seconds(stood));
+            let stalled_for = stalled.map_or(Millis::ZERO, |stall| machine.now().log.since(stall.since));
+            metrics.no_progress_seconds.set([tier, group], seconds(stalled_for));
         }
         let sinks = views::sinks(machine, scope, wall);
         for region in &scope.policy.members {

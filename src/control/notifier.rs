@@ -11,7 +11,7 @@ mod incidents;
 mod no_quorum;
 mod reminder;
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::drivers::DeliveryError;
 use crate::log::{Proposal, read_machine};
 use cryptorun_core::machine::notify::due::calls;
@@ -33,23 +33,23 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Notifies while this node leads or has no quorum, until the log stops.
 #[boxed]
-pub async fn run(api: Api) {
+pub async fn run(service: Service) {
     tokio::select! {
         biased;
-        () = while_leading(&api) => {}
-        () = no_quorum::run(&api) => {}
+        () = while_leading(&service) => {}
+        () = no_quorum::run(&service) => {}
     }
 }
 
-async fn while_leading(api: &Api) {
-    let mut leadership = api.log().leadership();
+async fn while_leading(service: &Service) {
+    let mut leadership = service.log().leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
         // Losing leadership drops pending deliveries. The next leader retries those without a receipt.
         tokio::select! {
-            () = async { tokio::join!(lead(api), reminder::remind(api)); } => {}
+            () = async { tokio::join!(deliver_due_notices(service), reminder::remind(service)); } => {}
             changed = leadership.wait_for(|now| !now.may_propose) => {
                 if changed.is_err() {
                     return;
@@ -68,19 +68,19 @@ struct DeliveryState {
     not_before: BootTime,
 }
 
-async fn lead(api: &Api) {
+async fn deliver_due_notices(service: &Service) {
     let mut tried: BTreeMap<CallKey, DeliveryState> = BTreeMap::new();
     let mut busy: BTreeSet<CallKey> = BTreeSet::new();
-    let mut under_way = FuturesUnordered::new();
-    let mut last_change = api.log().last_change();
+    let mut in_flight = FuturesUnordered::new();
+    let mut last_change = service.log().last_change();
     let mut incidents = incidents::IncidentTracker::default();
     loop {
         // Record incidents first, so that a request caused by an incident does not send a separate page.
-        incidents.update(api).await;
+        incidents.update(service).await;
         last_change.mark_unchanged();
-        let now = api.boot_time();
-        let local = api.local_view();
-        let (due, is_recorded) = read_machine(api.log(), |machine, _| {
+        let now = service.boot_time();
+        let local = service.local_view();
+        let (due, is_recorded) = read_machine(service.log(), |machine, _| {
             let due = calls(machine);
             let is_recorded = due.is_empty() || incidents::are_recorded(machine, &local);
             (due, is_recorded)
@@ -94,11 +94,11 @@ async fn lead(api: &Api) {
                 && now >= before.not_before
                 && busy.insert(call.key())
             {
-                under_way.push(attempt_delivery(api, call, before));
+                in_flight.push(attempt_delivery(service, call, before));
             }
         }
         tokio::select! {
-            Some((key, after)) = under_way.next() => {
+            Some((key, after)) = in_flight.next() => {
                 busy.remove(&key);
                 tried.insert(key, after);
             }
@@ -111,13 +111,13 @@ async fn lead(api: &Api) {
 
 /// Makes one delivery attempt and proposes its receipt. Returns the new retry state.
 async fn attempt_delivery(
-    api: &Api,
+    service: &Service,
     call: PendingDelivery,
     before: DeliveryState,
 ) -> (CallKey, DeliveryState) {
     let key = call.key();
     let tries = if before.delivered { before.tries } else { before.tries + 1 };
-    let delivery = if before.delivered { Ok(()) } else { send(api, &call).await };
+    let delivery = if before.delivered { Ok(()) } else { send(service, &call).await };
     if let Err(why) = &delivery {
         tracing::warn!(notice = %key.notice, driver = %key.driver, %why, "notification failed");
     }
@@ -130,7 +130,7 @@ async fn attempt_delivery(
     // A failure is recorded again when its cause changes.
     if delivery.is_ok() || refused || call.failed != result.failed {
         let command = Command::NotificationResult(result);
-        match api.log().propose(Proposal::new(Actor::Controller, command)).await {
+        match service.log().propose(Proposal::new(Actor::Controller, command)).await {
             Ok(committed) => {
                 if let Err(refusal) = committed.answer {
                     tracing::warn!(notice = %key.notice, %refusal, "delivery receipt refused");
@@ -141,7 +141,7 @@ async fn attempt_delivery(
             }
         }
     }
-    let now = api.boot_time();
+    let now = service.boot_time();
     let wait = match delivery {
         Ok(()) => POLL_INTERVAL,
         Err(_) => {
@@ -152,10 +152,10 @@ async fn attempt_delivery(
 }
 
 /// Sends a notice through its driver, with a signed audit checkpoint attached.
-async fn send(api: &Api, call: &PendingDelivery) -> Result<(), DeliveryError> {
-    let notice = read_machine(api.log(), |machine, _| {
+async fn send(service: &Service, call: &PendingDelivery) -> Result<(), DeliveryError> {
+    let notice = read_machine(service.log(), |machine, _| {
         Some(NoticeSent::of(&call.notice, machine.cluster()?))
     });
     let notice = notice.ok_or_else(|| "the cluster is not initialized".to_owned())?;
-    every_node::deliver(api, &call.driver, &NoticeSent { audit: api.checkpoint(), ..notice }).await
+    every_node::deliver(service, &call.driver, &NoticeSent { audit: service.checkpoint(), ..notice }).await
 }

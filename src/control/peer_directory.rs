@@ -45,15 +45,15 @@ impl PeerRoutes {
     fn target_for(&self, node: u64, at: &Member) -> PeerTarget {
         let node_route = self.file.get(&node);
         let region_route = self.file.values().find(|route| route.region == at.region);
-        let past_relays = (!self.relays.contains(&at.region)).then_some(at);
-        let mut ways =
-            node_route.into_iter().chain(region_route).chain(past_relays).map(|route| &route.raft);
-        let first = ways.next().cloned().unwrap_or_default();
+        let direct = (!self.relays.contains(&at.region)).then_some(at);
+        let mut routes =
+            node_route.into_iter().chain(region_route).chain(direct).map(|route| &route.raft);
+        let first = routes.next().cloned().unwrap_or_default();
         let target = match at.name.is_empty() {
             true => PeerTarget::in_region(first, at.region.as_str()),
             false => PeerTarget::named(first, at.region.as_str(), &at.name),
         };
-        ways.fold(target, |target, route| target.with_fallback(route))
+        routes.fold(target, |target, route| target.with_fallback(route))
     }
 }
 
@@ -88,19 +88,19 @@ impl AddressBook {
     }
 
     fn update_peers(&self, members: &Members, configured: &BTreeMap<u64, String>) {
-        let met = {
-            let mut met = lock(&self.candidates);
-            met.retain(|node, _| !members.nodes.contains_key(node));
-            met.clone()
+        let candidates = {
+            let mut candidates = lock(&self.candidates);
+            candidates.retain(|node, _| !members.nodes.contains_key(node));
+            candidates.clone()
         };
-        let known = self.routes.file.keys().chain(members.nodes.keys()).chain(met.keys());
+        let known = self.routes.file.keys().chain(members.nodes.keys()).chain(candidates.keys());
         let known: BTreeSet<u64> = known.copied().collect();
         for node in self.peers.status().into_keys().filter(|node| !known.contains(node)) {
             self.peers.set_peer(node, None);
         }
         for node in known.into_iter().filter(|node| *node != self.own) {
             let member = members.nodes.get(&node);
-            if let Some(at) = member.or(met.get(&node)).or(self.routes.file.get(&node)) {
+            if let Some(at) = member.or(candidates.get(&node)).or(self.routes.file.get(&node)) {
                 // Raft's membership keeps the address from when the node joined.
                 let raft = configured.get(&node).unwrap_or(&at.raft).clone();
                 let target = self.routes.target_for(node, &Member { raft, ..at.clone() });
@@ -132,12 +132,12 @@ mod tests {
     #[test]
     fn relayed_region_is_never_dialed_directly() {
         let file = BTreeMap::from([(2, at("west", "relay:1"))]);
-        let mut ways = PeerRoutes { file, relays: BTreeSet::new() };
-        assert_eq!(ways.target_for(2, &at("west", "host:1")).addrs, ["relay:1", "host:1"]);
-        assert_eq!(ways.target_for(4, &at("west", "new:1")).addrs, ["relay:1", "new:1"]);
-        ways.relays.insert("west".into());
-        assert_eq!(ways.target_for(2, &at("west", "host:1")).addrs, ["relay:1"]);
-        assert_eq!(ways.target_for(4, &at("west", "new:1")).addrs, ["relay:1"]);
-        assert_eq!(ways.target_for(5, &at("east", "far:1")).addrs, ["far:1"]);
+        let mut routes = PeerRoutes { file, relays: BTreeSet::new() };
+        assert_eq!(routes.target_for(2, &at("west", "host:1")).addrs, ["relay:1", "host:1"]);
+        assert_eq!(routes.target_for(4, &at("west", "new:1")).addrs, ["relay:1", "new:1"]);
+        routes.relays.insert("west".into());
+        assert_eq!(routes.target_for(2, &at("west", "host:1")).addrs, ["relay:1"]);
+        assert_eq!(routes.target_for(4, &at("west", "new:1")).addrs, ["relay:1"]);
+        assert_eq!(routes.target_for(5, &at("east", "far:1")).addrs, ["far:1"]);
     }
 }

@@ -48,15 +48,15 @@ impl ReplicatedLog for Node {
             // Only the leader is in contact with all voters. A follower counts their reports in the log.
             false => {
                 let conditions = self.conditions();
-                self.with_machine(|machine| reporting(machine, &conditions)).min(all)
+                self.with_machine(|machine| count_reporting_regions(machine, &conditions)).min(all)
             }
         };
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         Voters { up: count(up), all: count(all) }
     }
 
-    fn with_machine(&self, look: &mut dyn FnMut(&Machine, u64)) {
-        self.with_machine_at(look);
+    fn with_machine(&self, read: &mut dyn FnMut(&Machine, u64)) {
+        self.with_machine_at(read);
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -195,7 +195,7 @@ impl ReplicatedLog for Node {
 }
 
 /// Counts the regions whose node has reported recently and keeps up.
-fn reporting(machine: &Machine, conditions: &BTreeMap<u64, NodeCondition>) -> usize {
+fn count_reporting_regions(machine: &Machine, conditions: &BTreeMap<u64, NodeCondition>) -> usize {
     let (now, fresh) = (machine.now().log, machine.limits().report_fresh);
     let regions = machine.cluster().into_iter().flat_map(|cluster| &cluster.config.regions);
     let counted = regions.filter(|(_, region)| !conditions.contains_key(&region.node));

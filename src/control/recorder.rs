@@ -111,14 +111,14 @@ struct PendingChanges {
     /// Any record may have changed, so the next line must be a full snapshot.
     all: bool,
     keys: BTreeSet<RecordKey>,
-    scopes: BTreeMap<ScopeId, Authority>,
+    scopes: BTreeMap<ScopeId, ScopeOwnership>,
     links: BTreeMap<RegionName, Link>,
 }
 
 /// The fields of a scope whose change is recorded immediately.
-type Authority = (Phase, Option<Lease>, Option<PromotionId>, Option<Pause>);
+type ScopeOwnership = (Phase, Option<Lease>, Option<PromotionId>, Option<Pause>);
 
-fn authority(scope: &Scope) -> Authority {
+fn ownership(scope: &Scope) -> ScopeOwnership {
     (scope.phase.clone(), scope.lease.clone(), scope.moving, scope.pause.clone())
 }
 
@@ -151,7 +151,7 @@ impl PendingChanges {
         match key {
             RecordKey::Promotion(_) => true,
             RecordKey::Scope(id) => machine.scopes().get(id).is_some_and(|scope| {
-                let now = authority(scope);
+                let now = ownership(scope);
                 self.scopes.insert(id.clone(), now.clone()) != Some(now)
             }),
             RecordKey::Region(name) => machine.regions().get(name).is_some_and(|region| {

@@ -1,6 +1,6 @@
 //! `cryptorun node`: starts, runs and shuts down one control plane node.
 
-use crate::service::{Api, ApiDeps, PeerAddress};
+use crate::service::{Service, ServiceDeps, PeerAddress};
 use crate::caller::node_number;
 use crate::drivers::Drivers;
 use crate::history::ReportHistory;
@@ -76,8 +76,8 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
     let _lock = lock_data_dir(&platform, &settings.data)?;
     let limits = ListenerLimits::default();
     let nodes = Expect::nodes(&id.cluster);
-    let anyone = tls.server(Expect::anyone(&id.cluster), Protocol::Http);
-    let api_port = MtlsListener::bind(settings.listen.api, anyone, limits).await?;
+    let client_tls = tls.server(Expect::client_tls(&id.cluster), Protocol::Http);
+    let api_port = MtlsListener::bind(settings.listen.api, client_tls, limits).await?;
     let peers_tls = tls.server(nodes.clone(), Protocol::Framed);
     let raft_port = MtlsListener::bind(settings.listen.raft, peers_tls, limits).await?;
     let health_port = PlainListener::bind(settings.listen.health, limits).await?;
@@ -85,7 +85,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
     let metrics = Metrics::new();
     tls.export(&metrics);
     metrics.export_disk(settings.data.clone());
-    let known = known(&settings, &id.id);
+    let known_members = known_members(&settings, &id.id);
     let peers = FramedPeers::new(
         &tls,
         nodes,
@@ -96,15 +96,15 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
     );
     let relays = settings.peers.iter().filter(|p| p.relay).map(|p| p.region.clone()).collect();
     let book =
-        AddressBook::new(peers.clone(), settings.node, PeerRoutes { file: known.clone(), relays });
-    let node = open(&settings, &platform, &id.cluster, known, peers).await?;
+        AddressBook::new(peers.clone(), settings.node, PeerRoutes { file: known_members.clone(), relays });
+    let node = open(&settings, &platform, &id.cluster, known_members, peers).await?;
     platform.spawn.spawn("peer directory", Box::pin(book.clone().follow(node.clone())));
     let history = ReportHistory::open(platform.disk.clone(), settings.history_bytes_max)
         .map_err(|source| NodeStartError::Data { path: settings.data.join("history"), source })?;
     let notification_sender = Drivers::new(platform.clock.clone(), settings.programs.clone())
         .map_err(NodeStartError::Client)?;
     let addresses = settings.peers.iter().map(|p| (p.node, PeerAddress { region: p.region.clone(), api: p.api.clone() }));
-    let api = Api::new(ApiDeps {
+    let service = Service::new(ServiceDeps {
         log: node.clone(),
         platform,
         region: settings.region.clone(),
@@ -118,7 +118,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
         metrics,
         notification_sender: Arc::new(notification_sender),
     });
-    serve(&api, &node, &tls, (api_port, raft_port, health_port), &settings, shutdown).await
+    serve(&service, &node, &tls, (api_port, raft_port, health_port), &settings, shutdown).await
 }
 
 impl NodeStartError {
@@ -143,7 +143,7 @@ fn lock_data_dir(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, 
 }
 
 /// Returns the nodes in `node.yaml`, including this one. They may connect before this node has a membership.
-fn known(settings: &NodeSettings, own: &str) -> BTreeMap<u64, Member> {
+fn known_members(settings: &NodeSettings, own: &str) -> BTreeMap<u64, Member> {
     // A cluster's node certificates share one naming scheme: `1, 2, 3` or `n1, n2, n3`.
     let prefix = own.trim_end_matches(|c: char| c.is_ascii_digit());
     let member = |peer: &PeerSettings| Member {
@@ -167,34 +167,34 @@ async fn open(
     settings: &NodeSettings,
     platform: &Platform,
     cluster: &str,
-    known: BTreeMap<u64, Member>,
+    known_members: BTreeMap<u64, Member>,
     peers: Arc<FramedPeers>,
 ) -> Result<Arc<Node>, NodeStartError> {
     let place = settings.data.join("machine");
     let store = SledStore::open(&place)
         .map_err(|source| NodeStartError::Store { path: place.clone(), source })?;
     let timing = Timing::of(settings.profile);
-    let raft = RaftSettings::new(settings.node, cluster, PathBuf::from("raft"), timing, known);
+    let raft = RaftSettings::new(settings.node, cluster, PathBuf::from("raft"), timing, known_members);
     Ok(Arc::new(Node::start(raft, platform.clone(), peers, Arc::new(store)).await?))
 }
 
 /// Runs the node's tasks and listeners until shutdown or a disk failure.
 async fn serve(
-    api: &Api,
+    service: &Service,
     node: &Node,
     tls: &Arc<TlsStore>,
     (api_port, raft_port, health_port): (MtlsListener, MtlsListener, PlainListener),
     settings: &NodeSettings,
     shutdown: Shutdown,
 ) -> Result<(), NodeStartError> {
-    let ApiDeps { log, platform, history, leases, .. } = api.deps();
+    let ServiceDeps { log, platform, history, leases, .. } = service.deps();
     let (stop, spawn) = (CancellationToken::new(), &platform.spawn);
-    log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
-    metrics::export(api, &api.deps().metrics);
+    log.set_forward_handler(Arc::new(PeerHandler(service.clone())));
+    metrics::export(service, &service.deps().metrics);
     leases.follow(log.clone(), &**spawn);
-    let plain = health::routes(api.clone());
+    let plain = health::routes(service.clone());
         let limiter = Limiter::new(settings.requests_per_second);
-        let dispatcher = http::dispatcher(api.clone(), limiter, stop.clone());
+        let dispatcher = http::dispatcher(service.clone(), limiter, stop.clone());
 
         let logins = tls.refusals().logins();
         let peers = serve_framed(raft_port, node.service(), stop.clone());
@@ -202,22 +202,22 @@ async fn serve(
         let workers = HttpsClient::new(tls, Expect::workers(&tls.id().cluster));
         let recorder = recorder::record(log.clone(), platform.clone(), history.clone());
     let tasks = [
-            spawn.spawn("expiries", Box::pin(expiries::poll(api.clone(), workers))),
+            spawn.spawn("expiries", Box::pin(expiries::poll(service.clone(), workers))),
             spawn.spawn("peers", Box::pin(peers)),
             spawn.spawn("health", Box::pin(serve_http(health_port, plain, stop.clone()))),
             spawn.spawn("credentials", Box::pin(tls.clone().watch(stop.clone()))),
-            spawn.spawn("detector", Box::pin(detector::detect(api.clone()))),
-            spawn.spawn("upkeep", Box::pin(upkeep::run(api.clone()))),
-            spawn.spawn("access denials", Box::pin(access_denials::run(api.clone()))),
-            spawn.spawn("clock sync", Box::pin(clock_sync::run(api.clone(), set_clock))),
-            spawn.spawn("notifier", Box::pin(notifier::run(api.clone()))),
-            spawn.spawn("logins", Box::pin(access_denials::watch_logins(api.clone(), logins))),
+            spawn.spawn("detector", Box::pin(detector::detect(service.clone()))),
+            spawn.spawn("upkeep", Box::pin(upkeep::run(service.clone()))),
+            spawn.spawn("access denials", Box::pin(access_denials::run(service.clone()))),
+            spawn.spawn("clock sync", Box::pin(clock_sync::run(service.clone(), set_clock))),
+            spawn.spawn("notifier", Box::pin(notifier::run(service.clone()))),
+            spawn.spawn("logins", Box::pin(access_denials::watch_logins(service.clone(), logins))),
             spawn.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone()))),
         spawn.spawn("recorder", Box::pin(recorder)),
     ];
-        let answers = CancellationToken::new();
+        let stop_api = CancellationToken::new();
         let serving =
-            spawn.spawn("api", Box::pin(serve_http(api_port, dispatcher, answers.clone())));
+            spawn.spawn("api", Box::pin(serve_http(api_port, dispatcher, stop_api.clone())));
         tracing::info!(node = settings.node, region = %settings.region, "node runs");
         systemd::ready();
 
@@ -234,7 +234,7 @@ async fn serve(
             () = node.shutdown() => {}
             () = shutdown.stopping_now() => {}
         }
-        answers.cancel();
+        stop_api.cancel();
         stop.cancel();
         tokio::select! {
             _ = serving.join() => {}

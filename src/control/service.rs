@@ -55,8 +55,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Handle to the admin API's operations. Cheap to clone.
 #[derive(Clone)]
-pub struct Api {
-    deps: Arc<ApiDeps>,
+pub struct Service {
+    deps: Arc<ServiceDeps>,
     pub(crate) state: Arc<LocalState>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct LocalState {
     pub expiries: Expiries,
 }
 
-pub struct ApiDeps {
+pub struct ServiceDeps {
     pub log: Arc<dyn ReplicatedLog>,
     pub platform: Platform,
     pub region: RegionName,
@@ -96,8 +96,8 @@ pub struct PeerAddress {
     pub api: String,
 }
 
-impl Api {
-    pub fn new(deps: ApiDeps) -> Self {
+impl Service {
+    pub fn new(deps: ServiceDeps) -> Self {
         Self { deps: Arc::new(deps), state: Arc::default() }
     }
 
@@ -114,7 +114,7 @@ impl Api {
         self.log().clock().wall()
     }
 
-    pub(crate) fn deps(&self) -> &ApiDeps {
+    pub(crate) fn deps(&self) -> &ServiceDeps {
         &self.deps
     }
 

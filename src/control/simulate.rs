@@ -148,15 +148,15 @@ impl<'w> SimulationRun<'w> {
             },
         };
         let Ok(decision) = decide(machine, &ask) else { return };
-        let shape = shape(&decision);
-        let changed = self.last.as_ref() != Some(&shape);
+        let summary = summary(&decision);
+        let changed = self.last.as_ref() != Some(&summary);
         if opened.is_none() {
-            self.last = Some(shape.clone());
+            self.last = Some(summary.clone());
         }
         if !changed && opened.is_none() {
             return;
         }
-        self.hasher.update(format!("{shape:?}\n").as_bytes());
+        self.hasher.update(format!("{summary:?}\n").as_bytes());
         self.moments.push(SimulatedMoment { at, decision, opened });
     }
 
@@ -194,7 +194,7 @@ impl<'w> SimulationRun<'w> {
     }
 }
 
-fn shape(decision: &Decision) -> DecisionSummary {
+fn summary(decision: &Decision) -> DecisionSummary {
     let verdicts = decision.predicates.iter().map(|p| (p.name, p.verdict)).collect();
     (decision.choice, decision.kind, verdicts)
 }

@@ -1,7 +1,7 @@
 //! The leader's maintenance loop: completes interrupted membership changes, moves leadership to the preferred region,
 //! and checks that all nodes have the same state.
 
-use crate::service::Api;
+use crate::service::Service;
 use cryptorun_core::controller::leader_preference::PreferenceTracker;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::types::region::RegionName;
@@ -24,33 +24,33 @@ struct LeaderState {
 }
 
 /// Runs maintenance forever, acting only while this node is the leader.
-pub async fn run(api: Api) {
+pub async fn run(service: Service) {
     let mut lead: Option<LeaderState> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if !api.log().leadership().borrow().may_propose {
+        if !service.log().leadership().borrow().may_propose {
             lead = None;
             continue;
         }
-        let now = Millis(api.boot_time().0 / 1_000_000);
+        let now = Millis(service.boot_time().0 / 1_000_000);
         let lead = lead.get_or_insert_with(|| LeaderState {
             preference: PreferenceTracker::new(now),
             joint_since: None,
             last_state_check: now,
         });
-        lead.finish_stale_membership_change(&api, now).await;
+        lead.finish_stale_membership_change(&service, now).await;
         if now.0.saturating_sub(lead.last_state_check.0) >= STATE_CHECK_INTERVAL.0 {
             lead.last_state_check = now;
-            compare_state_hashes(&api).await;
+            compare_state_hashes(&service).await;
         }
-        lead.transfer_leadership_if_due(&api, now).await;
+        lead.transfer_leadership_if_due(&service, now).await;
     }
 }
 
 
 impl LeaderState {
-    async fn finish_stale_membership_change(&mut self, api: &Api, now: Millis) {
-        if !api.log().is_joint_consensus() {
+    async fn finish_stale_membership_change(&mut self, service: &Service, now: Millis) {
+        if !service.log().is_joint_consensus() {
             self.joint_since = None;
             return;
         }
@@ -58,7 +58,7 @@ impl LeaderState {
         if now.0.saturating_sub(since.0) < JOINT_CONSENSUS_TIMEOUT.0 {
             return;
         }
-        match api.log().finish_membership_change().await {
+        match service.log().finish_membership_change().await {
             Ok(true) => tracing::warn!("completed an interrupted membership change"),
             Ok(false) => {}
             Err(error) => {
@@ -67,35 +67,35 @@ impl LeaderState {
         }
     }
 
-    async fn transfer_leadership_if_due(&mut self, api: &Api, now: Millis) {
+    async fn transfer_leadership_if_due(&mut self, service: &Service, now: Millis) {
         let in_use = |machine: &Machine, region: &RegionName| !machine.is_cordoned(region);
-        let (preferred, drained) = api.read_machine(|machine, _| {
+        let (preferred, drained) = service.read_machine(|machine, _| {
             let preferred = machine.leader_preference().iter();
             let preferred = preferred.filter(|region| in_use(machine, region)).cloned();
-            (preferred.collect::<Vec<RegionName>>(), !in_use(machine, api.region()))
+            (preferred.collect::<Vec<RegionName>>(), !in_use(machine, service.region()))
         });
-        let members = api.log().members();
-        let target = *api.log().applied().borrow();
+        let members = service.log().members();
+        let target = *service.log().applied().borrow();
         let is_healthy = |region: &RegionName| {
             members.iter().any(|member| {
                 member.at.region == *region
                     && member.voter
                     && member.answered.is_some()
-                    && api.log().clock().is_peer_right(member.node)
+                    && service.log().clock().is_peer_right(member.node)
                     && member.matched.is_some_and(|at| at + MAX_TRANSFER_LAG >= target)
             })
         };
         // A leader in a drained region hands over to any healthy voter if no preferred region is ready.
-        let others = members.iter().map(|it| &it.at.region).filter(|it| *it != api.region());
+        let others = members.iter().map(|it| &it.at.region).filter(|it| *it != service.region());
         let to = match drained {
             true => preferred.iter().chain(others).find(|region| is_healthy(region)).cloned(),
-            false => self.preference.observe(now, api.region(), &preferred, is_healthy),
+            false => self.preference.observe(now, service.region(), &preferred, is_healthy),
         };
         let Some(to) = to else { return };
         let voter = members.iter().find(|member| member.at.region == to && member.voter);
         let Some(node) = voter.map(|member| member.node) else { return };
         tracing::info!(%to, node, drained, "transferring leadership to the preferred region");
-        if let Err(error) = api.log().transfer_leader(node).await {
+        if let Err(error) = service.log().transfer_leader(node).await {
             tracing::warn!(%error, %to, "leadership transfer failed");
         }
         self.preference = PreferenceTracker::new(now);
@@ -104,16 +104,16 @@ impl LeaderState {
 
 /// Compares each member's state hash with the leader's. A node that differs has applied other entries or has corrupt
 /// state, and cannot be trusted until it is replaced.
-async fn compare_state_hashes(api: &Api) {
-    let members = api.log().members();
+async fn compare_state_hashes(service: &Service) {
+    let members = service.log().members();
     let min_matched =
         members.iter().filter(|m| m.answered.is_some()).filter_map(|m| m.matched).min();
-    let applied = *api.log().applied().borrow();
+    let applied = *service.log().applied().borrow();
     let index = min_matched.unwrap_or(applied).min(applied);
-    let Some(own) = api.log().state_hash_at(index) else { return };
-    for member in members.iter().filter(|member| member.node != api.log().node()) {
-        if api.state_hash_matches(member.node, index, own).await == Some(false) {
-            api.deps().metrics.state_divergence_total.inc([]);
+    let Some(own) = service.log().state_hash_at(index) else { return };
+    for member in members.iter().filter(|member| member.node != service.log().node()) {
+        if service.state_hash_matches(member.node, index, own).await == Some(false) {
+            service.deps().metrics.state_divergence_total.inc([]);
             tracing::error!(
                 node = member.node,
                 region = %member.at.region,

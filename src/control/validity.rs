@@ -17,7 +17,7 @@ use std::sync::{Mutex};
 use std::time::Duration;
 
 /// One reading of the leader's time serves all watchers for this long.
-const READING_REUSED_FOR: Duration = Duration::from_secs(1);
+const READING_MAX_AGE: Duration = Duration::from_secs(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An upper bound of the cluster's LogTime.
@@ -31,11 +31,11 @@ pub struct LogClock {
 impl LogClock {
     /// Requests the leader's time, unless the last reading is recent. A failure keeps the last reading.
     pub async fn refresh(&self, log: &dyn ReplicatedLog, clock: &dyn Clock) {
-        let Ok(_alone) = tokio::time::timeout(LEADER_TIMEOUT, self.refreshing.lock()).await else {
+        let Ok(_guard) = tokio::time::timeout(LEADER_TIMEOUT, self.refreshing.lock()).await else {
             return;
         };
         let requested_at = clock.boot();
-        if self.reading().is_some_and(|(_, at)| requested_at - at < READING_REUSED_FOR) {
+        if self.reading().is_some_and(|(_, at)| requested_at - at < READING_MAX_AGE) {
             return;
         }
         let leader = log.leadership().borrow().leader;

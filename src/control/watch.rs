@@ -64,9 +64,9 @@ impl LeaseWatch {
         let this = self.clone();
         let first = read_machine(&*log, |machine, index| (index, states(machine)));
         {
-            let mut kept = this.state();
-            kept.current = first.1;
-            kept.complete_from = first.0;
+            let mut tracked = this.state();
+            tracked.current = first.1;
+            tracked.complete_from = first.0;
             this.0.checked_index.send_replace(first.0);
         }
         let mut last_change = log.last_change();
@@ -85,35 +85,35 @@ impl LeaseWatch {
 
     /// Records the lease states at `index`, and adds an event for each one that changed.
     pub fn record(&self, index: u64, now: BTreeMap<ScopeId, LeaseState>) {
-        let mut kept = self.state();
+        let mut tracked = self.state();
         let changed: Vec<LeaseState> = now
             .values()
-            .filter(|state| kept.current.get(&state.scope) != Some(*state))
+            .filter(|state| tracked.current.get(&state.scope) != Some(*state))
             .cloned()
             .collect();
         for state in changed {
-            if kept.events.len() == EVENTS_MAX
-                && let Some((dropped, _)) = kept.events.pop_front()
+            if tracked.events.len() == EVENTS_MAX
+                && let Some((dropped, _)) = tracked.events.pop_front()
             {
-                kept.complete_from = dropped;
+                tracked.complete_from = dropped;
             }
-            kept.events.push_back((index, state));
+            tracked.events.push_back((index, state));
         }
-        kept.current = now;
-        drop(kept);
+        tracked.current = now;
+        drop(tracked);
         self.0.checked_index.send_replace(index);
     }
 
     /// Returns the data for a watcher that has seen every change up to `from`.
     pub fn start(&self, from: Option<u64>) -> WatchStart {
-        let kept = self.state();
+        let tracked = self.state();
         let index = *self.0.checked_index.borrow();
-        let state = || kept.current.values().cloned().collect();
+        let state = || tracked.current.values().cloned().collect();
         match from {
             None => WatchStart::Fresh(index, state()),
-            Some(from) if from < kept.complete_from => WatchStart::Gone(index, state()),
+            Some(from) if from < tracked.complete_from => WatchStart::Gone(index, state()),
             Some(from) => WatchStart::Changes(
-                kept.events.iter().filter(|(at, _)| *at > from).cloned().collect(),
+                tracked.events.iter().filter(|(at, _)| *at > from).cloned().collect(),
             ),
         }
     }

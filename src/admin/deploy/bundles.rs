@@ -145,10 +145,10 @@ impl<'a> Bundles<'a> {
             let folder = self.host_folder(&host.region);
             self.write_if_changed(folder.join("install"), INSTALL_SCRIPT, 0o755)?;
             self.copy_data_sources(&folder)?;
-            for (ProcessSettings { role, to_yaml, data }, unit) in
+            for (ProcessSettings { role, yaml, data }, unit) in
                 processes.iter().zip(SYSTEMD_UNITS)
             {
-                self.write_public(folder.join(format!("{role}.yaml")), to_yaml)?;
+                self.write_public(folder.join(format!("{role}.yaml")), yaml)?;
                 let unit = match data == &Path::new(DATA_FOLDER).join(role) {
                     true => unit.to_owned(),
                     false => {

@@ -29,7 +29,7 @@ pub struct RenderedSettings {
 pub struct ProcessSettings {
     /// Either `node` or `worker`.
     pub role: &'static str,
-    pub to_yaml: String,
+    pub yaml: String,
     pub data: PathBuf,
 }
 
@@ -222,7 +222,7 @@ fn process_settings(
         let reason = format!("{role}.data must be an absolute path of letters, digits and / . _ -");
         return Err(SettingsProblems::whole_file(&file.display().to_string(), reason));
     }
-    Ok(ProcessSettings { role, to_yaml: to_yaml(keys), data })
+    Ok(ProcessSettings { role, yaml: to_yaml(keys), data })
 }
 
 fn reader(file: &Path, keys: &Mapping) -> Reader {

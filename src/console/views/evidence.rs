@@ -23,8 +23,8 @@ pub fn render(id: &str, decision: &Decision, status: &Status) -> Markup {
             }
             ul.findings {
                 @for it in checks.iter().filter(|it| it.verdict != Verdict::Yes) {
-                    @let mood = if it.verdict == Verdict::No { DisplaySeverity::Bad } else { DisplaySeverity::Warn };
-                    li { (badge(mood, format_args!("{}: {}", it.check, verdict_label(it.verdict)))) span { (it.cause) } }
+                    @let severity = if it.verdict == Verdict::No { DisplaySeverity::Bad } else { DisplaySeverity::Warn };
+                    li { (badge(severity, format_args!("{}: {}", it.check, verdict_label(it.verdict)))) span { (it.cause) } }
                 }
             }
             @if waits_for_writer(decision, status) {

@@ -38,12 +38,12 @@ fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
     let (mine, others): (Vec<_>, Vec<_>) = snapshot.promotions.iter().partition(is_mine);
     let (problems, steps) = (problems(snapshot, trends), next_steps(snapshot));
     let open = &snapshot.status.incidents;
-    let worst = problems.iter().map(|(mood, _)| *mood).filter(|_| open.is_empty());
+    let worst = problems.iter().map(|(severity, _)| *severity).filter(|_| open.is_empty());
     let worst = worst
         .chain(open.iter().map(incidents::incident_severity))
         .max()
         .unwrap_or(Good);
-    let (mood, title) = match mine.len() + snapshot.rules.len() {
+    let (severity, title) = match mine.len() + snapshot.rules.len() {
         0 if worst >= Warn => (worst, "Needs attention".to_owned()),
         0 if !steps.is_empty() || !others.is_empty() => {
             (Busy, "No approval is pending for you".to_owned())
@@ -63,7 +63,7 @@ fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
     };
     let review = |id: String| html! { a.button.primary[open.is_empty()] href={ "./approvals#" (id) } { "Review " (id) } };
     html! {
-        section #attention class={ "panel " (mood.class()) } {
+        section #attention class={ "panel " (severity.class()) } {
             @for incident in open { (incidents::render(incident, snapshot)) }
             @if open.is_empty() { h2 aria-live="polite" { (title) } }
             @for PromotionStatus { promotion: it, .. } in mine {
@@ -86,14 +86,14 @@ fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
 
 fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, Markup)> {
     let finding =
-        |mood, label: &str, text: String| (mood, html! { (badge(mood, label)) span { (text) } });
+        |severity, label: &str, text: String| (severity, html! { (badge(severity, label)) span { (text) } });
     let mut found = Vec::new();
     for diagnosis in status::visible_diagnoses(&snapshot.status) {
         let title = status::title(diagnosis);
-        let mood =
+        let severity =
             if title.tone == Tone::Plain { Neutral } else { title.tone.into() };
         let circumstances = status::circumstances(diagnosis, snapshot.status.at.wall);
-        found.push(finding(mood, &title.text, circumstances));
+        found.push(finding(severity, &title.text, circumstances));
     }
     let past_target = status::missed_targets(&snapshot.status);
     if !past_target.is_empty() {
@@ -105,7 +105,7 @@ fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, M
     }
     let levels = trends.reading.value.iter().flat_map(|all| all.iter());
     let missed: Vec<&SloStatus> = levels.filter(|it| it.verdict().tone != Tone::Plain).collect();
-    if let Some(mood) = missed.iter().map(|it| DisplaySeverity::from(it.verdict().tone)).max() {
+    if let Some(severity) = missed.iter().map(|it| DisplaySeverity::from(it.verdict().tone)).max() {
         let (unmeasured, breached): (Vec<&SloStatus>, Vec<_>) =
             missed.iter().partition(|it| it.level.is_none());
         let mut phrases: Vec<String> =
@@ -113,7 +113,7 @@ fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, M
         phrases.extend(
             unmeasured.first().map(|it| format!("{} {}", unmeasured.len(), it.verdict().text)),
         );
-        found.push(finding(mood, "service levels", phrases.join("; ")));
+        found.push(finding(severity, "service levels", phrases.join("; ")));
     }
     found
 }
@@ -135,13 +135,13 @@ fn service_levels(trends: &Trends) -> Markup {
     let period = trends.samples.front().map(|(at, _)| at.elapsed()).unwrap_or_default();
     let level = |place: usize, it: &SloStatus| {
         let verdict = it.verdict();
-        let mood = if it.level.is_none() && verdict.tone == Tone::Plain {
+        let severity = if it.level.is_none() && verdict.tone == Tone::Plain {
             Neutral
         } else {
             verdict.tone.into()
         };
         // The names of the regions that were not measured do not fit into a badge.
-        let (word, remark) = match (it.level, it.value()) {
+        let (label, remark) = match (it.level, it.value()) {
             (None, Some(_)) => ("partial", Some(&verdict.text)),
             (None, None) => ("unknown", Some(&verdict.text)),
             (Some(_), _) => (verdict.text.as_str(), None),
@@ -149,9 +149,9 @@ fn service_levels(trends: &Trends) -> Markup {
         let points: Vec<_> =
             trends.samples.iter().map(|(at, values)| (at.elapsed(), values[place])).collect();
         html! {
-            li class={ "level " (mood.class()) } {
+            li class={ "level " (severity.class()) } {
                 h3 { (it.what) " " span.muted { (it.tier) } }
-                p.value { strong { (it.value().as_deref().unwrap_or(NONE)) } (badge(mood, word)) }
+                p.value { strong { (it.value().as_deref().unwrap_or(NONE)) } (badge(severity, label)) }
                 (charts::sparkline(it.what, &points, it.objective.thresholds().target))
                 p.muted { "target " (it.target) @if let Some(at) = remark.or(it.at.as_ref()) { br; (at) } }
                 @if let Some(breach) = it.breach().filter(|_| it.breached_for_ms.is_some()) { p { (cell(&breach)) } }

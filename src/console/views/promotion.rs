@@ -74,14 +74,14 @@ fn write_pause(promotion: &Promotion) -> String {
 }
 
 fn state_badge(promotion: &Promotion) -> Markup {
-    let mood = match promotion.state {
+    let severity = match promotion.state {
         State::Waiting | State::Running => Busy,
         State::Ended(Outcome::Done) => Good,
         State::Ended(Outcome::RolledBack { .. }) => Bad,
         State::Ended(Outcome::Expired | Outcome::Void { .. }) => Warn,
         State::Ended(_) => Neutral,
     };
-    badge(mood, short_state(promotion))
+    badge(severity, short_state(promotion))
 }
 
 fn details(status: &PromotionStatus, snapshot: &NodeSnapshot) -> Markup {
@@ -151,14 +151,14 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
     let period = it.agreed.map(|at| (at.log, it.ended.map_or(now, |at| at.log)));
     html! {
         ol.timeline {
-            @for (at, mood, name, note) in events { (entry(Some(at), mood, name, html! { (note) }, html! {})) }
+            @for (at, severity, name, note) in events { (entry(Some(at), severity, name, html! { (note) }, html! {})) }
             @for record in it.steps.iter().filter(|record| it.is_open() || record.state != StepState::Pending) { (step(record, period)) }
         }
     }
 }
 
 fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
-    let (mood, word, note) = match &record.state {
+    let (severity, label, note) = match &record.state {
         StepState::Pending => (Neutral, "pending", ""),
         StepState::Started => (Busy, "running", ""),
         StepState::Done { note } => (Good, "done", note.as_str()),
@@ -169,20 +169,20 @@ fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
         let (from, to) = (started.log, record.ended.map_or(last, |at| at.log));
         html! { (charts::bar(from.since(first).0, to.since(from).0, last.since(first).0)) span { (to.since(from)) } }
     });
-    let note = html! { (word) @if record.attempt > 1 { " (try " (record.attempt) ")" } @if !note.is_empty() { ": " (note) } };
-    entry(record.started.or(record.ended).map(|at| at.wall), mood, record.step.as_str(), note, bar)
+    let note = html! { (label) @if record.attempt > 1 { " (try " (record.attempt) ")" } @if !note.is_empty() { ": " (note) } };
+    entry(record.started.or(record.ended).map(|at| at.wall), severity, record.step.as_str(), note, bar)
 }
 
 fn entry(
     at: Option<WallTime>,
-    mood: DisplaySeverity,
+    severity: DisplaySeverity,
     name: &str,
     note: Markup,
     duration: Markup,
 ) -> Markup {
     html! {
-        li class=(mood.class()) {
-            span.sign aria-hidden="true" { (mood.icon()) }
+        li class=(severity.class()) {
+            span.sign aria-hidden="true" { (severity.icon()) }
             strong { (name) }
             span.when { @if let Some(at) = at { (time_of_day(at)) (format!(".{:03}", at.0 % 1000)) } }
             span.note { (note) }

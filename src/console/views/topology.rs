@@ -25,22 +25,22 @@ pub fn render(snapshot: &NodeSnapshot) -> Markup {
     html! {
         svg.topology viewBox={ "0 0 400 " (height) } role="list" aria-label="Regions and links" {
             @for (a, b) in pairs {
-                @let ((mood, text), (x1, y1), (x2, y2)) = (link(&regions[a], &regions[b]), places[a], places[b]);
-                g class={ "link " (mood.class()) } role="listitem" aria-label={ (regions[a].region) " to " (regions[b].region) ": " (text) } {
+                @let ((severity, text), (x1, y1), (x2, y2)) = (link(&regions[a], &regions[b]), places[a], places[b]);
+                g class={ "link " (severity.class()) } role="listitem" aria-label={ (regions[a].region) " to " (regions[b].region) ": " (text) } {
                     line x1=(x1) y1=(y1) x2=(x2) y2=(y2) {}
                     g transform={ "translate(" ((x1 + x2) / 2) " " ((y1 + y2) / 2) ")" } {
                         rect x="-39" y="-13" width="78" height="26" rx="13" {}
-                        text y="5" { @if mood != Good { (mood.icon()) " " } (text) }
+                        text y="5" { @if severity != Good { (severity.icon()) " " } (text) }
                     }
                 }
             }
             @for (region, (x, y)) in regions.iter().zip(&places) {
-                @let (mood, text) = state(snapshot, region);
+                @let (severity, text) = state(snapshot, region);
                 @let held = snapshot.status.scopes.iter().filter(|it| it.holder.as_ref() == Some(&region.region)).count();
-                g class={ "region " (mood.class()) } role="listitem" transform={ "translate(" (x) " " (y) ")" } {
+                g class={ "region " (severity.class()) } role="listitem" transform={ "translate(" (x) " " (y) ")" } {
                     rect x="-73" y="-39" width="146" height="78" rx="10" {}
                     text.name y="-14" { (region.region) }
-                    text.state y="7" { (mood.icon()) " " (text) }
+                    text.state y="7" { (severity.icon()) " " (text) }
                     text.note y="27" {
                         @if snapshot.status.at.leader.as_ref() == Some(&region.region) { "leader · " }
                         (held) @if held == 1 { " scope" } @else { " scopes" }
@@ -73,7 +73,7 @@ fn state(snapshot: &NodeSnapshot, region: &RegionStatus) -> (DisplaySeverity, St
         }
         _ => None,
     });
-    let (mood, text) = match (diagnosed, region.link) {
+    let (severity, text) = match (diagnosed, region.link) {
         _ if !snapshot.is_confirmed() => (Neutral, "unconfirmed"),
         (Some(diagnosed), _) => diagnosed,
         (None, Link::Isolated { .. }) => (Bad, "cut off"),
@@ -85,7 +85,7 @@ fn state(snapshot: &NodeSnapshot, region: &RegionStatus) -> (DisplaySeverity, St
             return (Warn, format!("health {} %", region.health / 10));
         }
     };
-    (mood, text.to_owned())
+    (severity, text.to_owned())
 }
 
 /// Returns a link's severity and label, based on its worse direction. The label is the nodes' round-trip time, unless

@@ -51,8 +51,8 @@ impl From<Tone> for DisplaySeverity {
     }
 }
 
-pub fn badge(mood: DisplaySeverity, text: impl Display) -> Markup {
-    html! { span class={ "badge " (mood.class()) } { span aria-hidden="true" { (mood.icon()) " " } (text) } }
+pub fn badge(severity: DisplaySeverity, text: impl Display) -> Markup {
+    html! { span class={ "badge " (severity.class()) } { span aria-hidden="true" { (severity.icon()) " " } (text) } }
 }
 
 /// Renders a cell of a CLI table, as a badge if it needs attention.

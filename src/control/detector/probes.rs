@@ -1,6 +1,6 @@
 //! Probes of the control path: this node pings every other node once a second.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::clock_sync::is_clock_wrong;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};
@@ -28,38 +28,38 @@ struct PeerProbe {
 
 impl Probes {
     /// Probes every other node once.
-    pub async fn probe_all(&mut self, api: &Api) {
-        let clock = &api.deps().platform.clock;
-        let me = api.log().node();
-        let others: Vec<u64> = api.read_machine(|machine, _| {
+    pub async fn probe_all(&mut self, service: &Service) {
+        let clock = &service.deps().platform.clock;
+        let me = service.log().node();
+        let others: Vec<u64> = service.read_machine(|machine, _| {
             let configured = machine.cluster().into_iter().flat_map(|c| c.config.regions.values());
             configured.map(|region| region.node).filter(|node| *node != me).collect()
         });
         self.0.retain(|node, _| others.contains(node));
-        let is_diagnosed = api.read_machine(|machine, _| is_clock_wrong(machine, api.region()));
+        let is_diagnosed = service.read_machine(|machine, _| is_clock_wrong(machine, service.region()));
         let others = &others;
         let asking = others.iter().map(|node| async move {
             let sent = (clock.boot(), clock.wall());
-            let answer = peer_rpc::ask(api.log(), *node, &PeerRequest::Ping, PROBE_TIMEOUT).await;
+            let answer = peer_rpc::ask(service.log(), *node, &PeerRequest::Ping, PROBE_TIMEOUT).await;
             if let Ok(PeerReply::Pong { wall, .. }) = &answer {
-                api.log().clock().record(*node, *wall, clock.boot() - sent.0);
-                api.log().clock().set_peers(others, is_diagnosed);
+                service.log().clock().record(*node, *wall, clock.boot() - sent.0);
+                service.log().clock().set_peers(others, is_diagnosed);
             }
             (*node, sent, answer.ok(), (clock.boot(), clock.wall()))
         });
-        for (node, sent, answer, heard) in join_all(asking).await {
+        for (node, sent, answer, received) in join_all(asking).await {
             let probed = self.0.entry(node).or_default();
             match answer {
                 Some(PeerReply::Pong { wall, hears }) => {
-                    let rtt = u64::try_from((heard.0 - sent.0).as_micros()).unwrap_or(u64::MAX);
-                    probed.monitor.succeeded(heard.0.millis(), rtt);
+                    let rtt = u64::try_from((received.0 - sent.0).as_micros()).unwrap_or(u64::MAX);
+                    probed.monitor.succeeded(received.0.millis(), rtt);
                     probed.recent_probers = hears;
-                    probed.clock.add_sample(wall.0, (sent.1.0, heard.1.0), rtt);
+                    probed.clock.add_sample(wall.0, (sent.1.0, received.1.0), rtt);
                 }
-                _ => probed.monitor.failed(sent.0.millis(), heard.0.millis()),
+                _ => probed.monitor.failed(sent.0.millis(), received.0.millis()),
             }
         }
-        for (node, at) in api.last_probes().iter() {
+        for (node, at) in service.last_probes().iter() {
             if let Some(probed) = self.0.get_mut(node) {
                 probed.monitor.probe_received(at.millis());
             }

@@ -40,9 +40,9 @@ impl Stalls {
     fn record_tick(&self, started: BootTime, now: BootTime) {
         let late = (now - started).saturating_sub(TICK_INTERVAL);
         if late > STALL_THRESHOLD {
-            let mut lately = self.state();
-            lately.stalls.push_back((now, late));
-            lately.unreported += late;
+            let mut state = self.state();
+            state.stalls.push_back((now, late));
+            state.unreported += late;
         }
     }
 
@@ -53,11 +53,11 @@ impl Stalls {
 
     /// Returns the longest stall and the total stall time of the last minute.
     pub fn recent(&self, now: BootTime) -> (Duration, Duration) {
-        let mut lately = self.state();
-        while lately.stalls.front().is_some_and(|(at, _)| now - *at > STALL_RETENTION) {
-            lately.stalls.pop_front();
+        let mut state = self.state();
+        while state.stalls.front().is_some_and(|(at, _)| now - *at > STALL_RETENTION) {
+            state.stalls.pop_front();
         }
-        let spans = || lately.stalls.iter().map(|(_, span)| *span);
+        let spans = || state.stalls.iter().map(|(_, span)| *span);
         (spans().max().unwrap_or_default(), spans().sum())
     }
 

@@ -3,7 +3,7 @@
 //! This lets `simulate` show the isolated side's view on every node. No decision depends on these reports. Only the
 //! newest [`MAX_BUFFERED`] are kept, and after a restart they exist only in this node's own history.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::history::OwnReport;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use futures_util::future::join_all;
@@ -34,13 +34,13 @@ impl UnsentReports {
     }
 
     /// Sends the next batch to each responding node. An unacknowledged batch is sent again by the next call.
-    pub async fn send(&mut self, api: &Api, is_responding: impl Fn(u64) -> bool) {
+    pub async fn send(&mut self, service: &Service, is_responding: impl Fn(u64) -> bool) {
         let reached = self.0.iter_mut().filter(|(node, _)| is_responding(**node));
         join_all(reached.map(async |(node, waiting)| {
             let next: Vec<OwnReport> = waiting.iter().take(BATCH_SIZE).cloned().collect();
             let count = next.len();
             let answer =
-                peer_rpc::ask(api.log(), *node, &PeerRequest::Late(next), SEND_TIMEOUT).await;
+                peer_rpc::ask(service.log(), *node, &PeerRequest::Late(next), SEND_TIMEOUT).await;
             if matches!(answer, Ok(PeerReply::Kept)) {
                 waiting.drain(..count);
             }

@@ -39,8 +39,8 @@ pub(super) fn alerts_for_notice(notice: &NoticeSent, now: WallTime) -> Vec<Alert
         }
         "ended" => {
             let asked = NoticeSent { event: "asked".to_owned(), urgent: true, ..notice.clone() };
-            let wrong = notice.urgent.then(|| firing_alert(notice, now));
-            std::iter::once(resolved_alert(&asked, now)).chain(wrong).collect()
+            let failure = notice.urgent.then(|| firing_alert(notice, now));
+            std::iter::once(resolved_alert(&asked, now)).chain(failure).collect()
         }
         _ => vec![firing_alert(notice, now)],
     }

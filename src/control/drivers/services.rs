@@ -23,7 +23,7 @@ pub(super) struct ServiceRequest {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Change {
+enum AlertAction {
     Page,
     Test,
     Resolve,
@@ -34,15 +34,15 @@ pub(super) fn pagerduty(
     routing_key: &str,
     notice: &NoticeSent,
 ) -> Option<ServiceRequest> {
-    let change = change(notice)?;
+    let alert_action = alert_action(notice)?;
     let body = json!({
         "routing_key": routing_key,
-        "event_action": if change == Change::Resolve { "resolve" } else { "trigger" },
+        "event_action": if alert_action == AlertAction::Resolve { "resolve" } else { "trigger" },
         "dedup_key": alert_key(notice),
         "payload": {
             "summary": shortened(&notice.text, PAGERDUTY_SUMMARY_MAX),
             "source": notice.cluster,
-            "severity": if change == Change::Page { "critical" } else { "info" },
+            "severity": if alert_action == AlertAction::Page { "critical" } else { "info" },
             "timestamp": notice.at.to_string(),
             "component": notice.subject,
             "class": notice.event,
@@ -53,20 +53,20 @@ pub(super) fn pagerduty(
 }
 
 pub(super) fn opsgenie(url: &str, api_key: &str, notice: &NoticeSent) -> Option<ServiceRequest> {
-    let (change, alias) = (change(notice)?, alert_key(notice));
-    let (url, body) = match change {
-        Change::Resolve => (
+    let (alert_action, alias) = (alert_action(notice)?, alert_key(notice));
+    let (url, body) = match alert_action {
+        AlertAction::Resolve => (
             format!("{}/{alias}/close?identifierType=alias", url.trim_end_matches('/')),
             json!({ "source": "cryptorun", "note": notice.text }),
         ),
-        Change::Page | Change::Test => {
+        AlertAction::Page | AlertAction::Test => {
             let lines = [Some(notice.text.clone()), notice.command.clone()];
             let description = lines.into_iter().flatten().collect::<Vec<_>>().join("\n");
             let body = json!({
                 "message": shortened(&format!("{}: {}", notice.cluster, notice.text), OPSGENIE_MESSAGE_MAX),
                 "alias": alias,
                 "description": shortened(&description, OPSGENIE_DESCRIPTION_MAX),
-                "priority": if change == Change::Page { "P1" } else { "P5" },
+                "priority": if alert_action == AlertAction::Page { "P1" } else { "P5" },
                 "source": "cryptorun",
                 "entity": notice.subject,
                 "details": details(notice),
@@ -95,11 +95,11 @@ pub(super) fn slack(url: &str, notice: &NoticeSent) -> ServiceRequest {
     }
 }
 
-fn change(notice: &NoticeSent) -> Option<Change> {
+fn alert_action(notice: &NoticeSent) -> Option<AlertAction> {
     match notice.severity {
-        _ if notice.resolves => Some(Change::Resolve),
-        Some(Severity::Page) => Some(Change::Page),
-        _ => (notice.event == Event::Test.as_str()).then_some(Change::Test),
+        _ if notice.resolves => Some(AlertAction::Resolve),
+        Some(Severity::Page) => Some(AlertAction::Page),
+        _ => (notice.event == Event::Test.as_str()).then_some(AlertAction::Test),
     }
 }
 

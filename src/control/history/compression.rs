@@ -49,25 +49,25 @@ pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Read>> {
 }
 
 /// Replaces `plain` with its compressed form. After a crash, one or both files exist and are complete.
-pub(super) fn compress(disk: &dyn Disk, plain: &Path, packed: &Path) -> io::Result<()> {
-    let part = packed.with_extension("part");
+pub(super) fn compress(disk: &dyn Disk, plain: &Path, compressed: &Path) -> io::Result<()> {
+    let part = compressed.with_extension("part");
     if disk.exists(&part)? {
         disk.remove(&part)?; // Left by a crash.
     }
     let written = write(disk, plain, &part);
-    if let Err(error) = written.and_then(|()| disk.rename(&part, packed)) {
+    if let Err(error) = written.and_then(|()| disk.rename(&part, compressed)) {
         let _ = disk.remove(&part); // Free the space now instead of at the next call.
         return Err(error);
     }
-    disk.sync_dir(packed.parent().unwrap_or(Path::new("")))?;
+    disk.sync_dir(compressed.parent().unwrap_or(Path::new("")))?;
     disk.remove(plain)
 }
 
 fn write(disk: &dyn Disk, plain: &Path, part: &Path) -> io::Result<()> {
     let mut from = SequentialFile::open(disk, plain, OpenMode::Read)?;
     let to = SequentialFile::open(disk, part, OpenMode::Create)?;
-    let mut packer = GzEncoder::new(io::BufWriter::new(to), Compression::default());
-    io::copy(&mut from, &mut packer)?;
-    let mut to = packer.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
+    let mut encoder = GzEncoder::new(io::BufWriter::new(to), Compression::default());
+    io::copy(&mut from, &mut encoder)?;
+    let mut to = encoder.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
     to.file.sync_data()
 }

@@ -59,15 +59,15 @@ pub(super) struct DeltaBase {
 impl DeltaBase {
     /// Encodes the next line and updates the base.
     pub fn write(&mut self, line: &HistoryLine) -> serde_json::Result<Vec<u8>> {
-        let shorter = |report_changes, changes| DeltaLine { at: line.at, report_changes, changes };
+        let delta_line = |report_changes, changes| DeltaLine { at: line.at, report_changes, changes };
         match &line.what {
             LineBody::Report(own) => {
                 let now = serde_json::to_value(own)?;
                 let before = self.last_report.replace(now.clone());
                 match before.filter(|before| before.get("region") == now.get("region")) {
                     Some(before) => {
-                        let differs = difference::between(&before, &now);
-                        serde_json::to_vec(&shorter(Some(differs), None))
+                        let delta = difference::between(&before, &now);
+                        serde_json::to_vec(&delta_line(Some(delta), None))
                     }
                     None => serde_json::to_vec(line),
                 }
@@ -79,7 +79,7 @@ impl DeltaBase {
             }
             LineBody::Records(records) => {
                 let changes = self.encode_deltas(records);
-                serde_json::to_vec(&shorter(None, Some(Box::new(changes))))
+                serde_json::to_vec(&delta_line(None, Some(Box::new(changes))))
             }
         }
     }
@@ -98,9 +98,9 @@ impl DeltaBase {
         }
         let DeltaLine { at, report_changes, changes } = serde_json::from_slice(bytes).ok()?;
         let what = match (report_changes, changes) {
-            (Some(differs), _) => {
+            (Some(delta), _) => {
                 let own = self.last_report.as_mut()?;
-                difference::apply(own, differs);
+                difference::apply(own, delta);
                 LineBody::Report(Box::new(OwnReport::deserialize(&*own).ok()?))
             }
             (None, Some(changes)) => LineBody::Records(Box::new(self.apply_deltas(*changes)?)),
@@ -186,13 +186,13 @@ impl<K: Ord + Clone> RecordBases<K> {
         deltas
     }
 
-    fn apply_deltas<T: DeserializeOwned>(&mut self, differing: Deltas<K>) -> Option<Vec<T>> {
-        let whole = |(key, differs)| {
+    fn apply_deltas<T: DeserializeOwned>(&mut self, deltas: Deltas<K>) -> Option<Vec<T>> {
+        let whole = |(key, delta)| {
             let record = self.0.get_mut(&key)?;
-            difference::apply(record, differs);
+            difference::apply(record, delta);
             T::deserialize(&*record).ok()
         };
-        differing.into_iter().map(whole).collect()
+        deltas.into_iter().map(whole).collect()
     }
 }
 
@@ -200,8 +200,8 @@ impl<K: Ord + Clone> RecordBases<K> {
 fn is_delta_line(line: &[u8]) -> bool {
     let rest = line.strip_prefix(b"{\"at\":").unwrap_or_default();
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let words: [&[u8]; 2] = [super::REPORT_CHANGES, super::CHANGES];
-    words.iter().any(|word| rest[digits..].starts_with(word))
+    let keys: [&[u8]; 2] = [super::REPORT_CHANGES, super::CHANGES];
+    keys.iter().any(|key| rest[digits..].starts_with(key))
 }
 
 #[cfg(test)]

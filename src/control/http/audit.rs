@@ -32,19 +32,19 @@ pub(super) async fn page(call: ApiCall) -> JsonResult<AuditPage> {
         until: parse_optional_time(query.until)?,
     };
     let page = AuditQuery { from: query.from, limit: query.limit, filter };
-    call.api.audit(page, read).await.map(Json)
+    call.service.audit(page, read).await.map(Json)
 }
 
 pub(super) async fn verify(call: ApiCall) -> JsonResult<AuditVerdict> {
-    call.api.audit_verify(call.read()?).await.map(Json)
+    call.service.audit_verify(call.read()?).await.map(Json)
 }
 
 pub(super) async fn checkpoint(call: ApiCall) -> JsonResult<Signed> {
-    call.api.audit_checkpoint(call.read()?).await.map(Json)
+    call.service.audit_checkpoint(call.read()?).await.map(Json)
 }
 
 pub(super) async fn proof(call: ApiCall) -> JsonResult<Proof> {
-    call.api.audit_proof(call.number()?, call.read()?).await.map(Json)
+    call.service.audit_proof(call.number()?, call.read()?).await.map(Json)
 }
 
 fn check_search_length(search: String) -> ApiResult<String> {

@@ -5,39 +5,39 @@ use cryptorun_core::wire::{Accepted, Backup, ClusterStatus, Credentials, NodeCre
 use serde::Deserialize;
 
 pub(super) async fn status(call: ApiCall) -> JsonResult<ClusterStatus> {
-    call.api.cluster(call.read()?).await.map(Json)
+    call.service.cluster(call.read()?).await.map(Json)
 }
 
 pub(super) async fn init(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.init(&call.caller, call.body()?).await.map(Json)
+    call.service.init(&call.caller, call.body()?).await.map(Json)
 }
 
 pub(super) async fn transfer_leader(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.transfer_leader(&call.caller, call.body()?).await.map(Json)
+    call.service.transfer_leader(&call.caller, call.body()?).await.map(Json)
 }
 
 pub(super) async fn node(call: ApiCall) -> Json<NodeStatus> {
-    Json(call.api.node_status())
+    Json(call.service.node_status())
 }
 
 pub(super) async fn nodes(call: ApiCall) -> JsonResult<Vec<NodeSeen>> {
-    call.api.nodes().await.map(Json)
+    call.service.nodes().await.map(Json)
 }
 
 pub(super) async fn certs(call: ApiCall) -> JsonResult<Vec<NodeCredentials>> {
-    call.api.certs().await.map(Json)
+    call.service.certs().await.map(Json)
 }
 
 pub(super) async fn own_certs(call: ApiCall) -> JsonResult<Credentials> {
-    call.api.node_certs().map(Json)
+    call.service.node_certs().map(Json)
 }
 
 pub(super) async fn snapshot(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.snapshot().await.map(Json)
+    call.service.snapshot().await.map(Json)
 }
 
 pub(super) async fn prefer(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.prefer_leader(&call.caller, call.key()?, call.body()?).await.map(Json)
+    call.service.prefer_leader(&call.caller, call.key()?, call.body()?).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -47,25 +47,25 @@ struct BackupQuery {
 }
 
 pub(super) async fn backup(call: ApiCall) -> JsonResult<Backup> {
-    call.api.backup(call.query::<BackupQuery>()?.alone).await.map(Json)
+    call.service.backup(call.query::<BackupQuery>()?.alone).await.map(Json)
 }
 
 pub(super) async fn restore(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.restore(&call.caller, call.body()?).await.map(Json)
+    call.service.restore(&call.caller, call.body()?).await.map(Json)
 }
 
 pub(super) async fn restore_part(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.restore_part(&call.caller, call.body()?).await.map(Json)
+    call.service.restore_part(&call.caller, call.body()?).await.map(Json)
 }
 
 pub(super) async fn restore_finish(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.restore_finish(&call.caller, call.body()?).await.map(Json)
+    call.service.restore_finish(&call.caller, call.body()?).await.map(Json)
 }
 
 pub(super) async fn add_member(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.add_member(&call.caller, call.body()?).await.map(Json)
+    call.service.add_member(&call.caller, call.body()?).await.map(Json)
 }
 
 pub(super) async fn remove_member(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.remove_member(&call.caller, call.node_id()?).await.map(Json)
+    call.service.remove_member(&call.caller, call.node_id()?).await.map(Json)
 }

@@ -6,7 +6,7 @@
 
 use super::responses::with_request_limits;
 use super::extract::{parse_body, parse_query, read_body};
-use super::reads::one_scope;
+use super::reads::scope_response;
 use super::{HttpState, route};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
@@ -76,7 +76,7 @@ impl Dispatcher {
             Some(FastRoute::Scope { tier, group }) => {
                 let route = const { route("get", "/v1/scopes/{tier}/{group}") };
                 let caller = self.web.admit(&from, route)?;
-                one_scope(&self.web, &caller, tier, group, parse_query(&head.uri)?).await
+                scope_response(&self.web, &caller, tier, group, parse_query(&head.uri)?).await
             }
             None => Err(ApiError::not_found(head.uri.path())),
         }
@@ -92,7 +92,7 @@ impl Dispatcher {
         let body = read_body(body).await?;
         let session: SessionKey = session.parse().map_err(ApiError::bad_request)?;
         let (known, request) = (parse_query(uri)?, parse_body(&body)?);
-        let response = self.web.api.renew(caller, session, request, known).await?;
+        let response = self.web.service.renew(caller, session, request, known).await?;
         let json = serde_json::to_vec(&response).map_err(ApiError::internal)?;
         Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
     }

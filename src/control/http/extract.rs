@@ -1,7 +1,7 @@
 //! Parses a request's caller, idempotency key, path, query and body.
 
 use super::{BODY_BYTES_MAX, HttpState};
-use crate::service::{Api, ReadQuery};
+use crate::service::{Service, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use axum::BoxError;
@@ -21,7 +21,7 @@ use std::str::FromStr;
 
 /// A request that has passed its route's permission check. Its methods parse the parts that a handler needs.
 pub(super) struct ApiCall {
-    pub api: Api,
+    pub service: Service,
     pub caller: Caller,
     head: Parts,
     /// The path's only parameter, or an error if the route does not have exactly one.
@@ -37,7 +37,7 @@ impl FromRequest<HttpState> for ApiCall {
         let unchecked = || ApiError::internal("the route has no authorization check");
         let caller = head.extensions.remove::<Caller>().ok_or_else(unchecked)?;
         let parameter = Path::from_request_parts(&mut head, web).await;
-        Ok(Self { api: web.api.clone(), caller, head, parameter, body: read_body(body).await? })
+        Ok(Self { service: web.service.clone(), caller, head, parameter, body: read_body(body).await? })
     }
 }
 

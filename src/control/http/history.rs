@@ -15,18 +15,18 @@ struct WindowQuery<T> {
 }
 
 pub(super) async fn simulate(call: ApiCall) -> JsonResult<Simulation> {
-    call.api.simulate(&call.body()?).await.map(Json)
+    call.service.simulate(&call.body()?).await.map(Json)
 }
 
 pub(super) async fn incident(call: ApiCall) -> JsonResult<Incident> {
     let WindowQuery::<String> { since, until } = call.query()?;
     let parse = |text: &str| WallTime::parse(text).map_err(ApiError::bad_request);
-    call.api.incident((parse(&since)?, parse(&until)?)).await.map(Json)
+    call.service.incident((parse(&since)?, parse(&until)?)).await.map(Json)
 }
 
 pub(super) async fn refusals(call: ApiCall) -> JsonResult<Refusals> {
     let ScopeQuery { tier, group } = call.query()?;
     let WindowQuery { since, until } = call.query()?;
     let window = (parse_optional_time(since)?, parse_optional_time(until)?);
-    call.api.refusals((tier, &group), window).await.map(Json)
+    call.service.refusals((tier, &group), window).await.map(Json)
 }

@@ -8,7 +8,7 @@
 
 use super::sessions::event_stream;
 use super::{ApiCall, HttpState};
-use crate::service::Api;
+use crate::service::Service;
 use crate::problem::{ApiError, ApiResult};
 use crate::watch::{LeaseWatch, WatchStart};
 use axum::extract::State;
@@ -28,7 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of events buffered for a slow reader. Further changes wait in the [`LeaseWatch`].
-const READER_BOUND: usize = 64;
+const READER_BUFFER_EVENTS: usize = 64;
 
 #[derive(Deserialize)]
 struct WatchQuery {
@@ -36,43 +36,43 @@ struct WatchQuery {
 }
 
 /// An event's name, index and leases. Validity is added when it is sent.
-type Queued = (&'static str, u64, Vec<LeaseState>);
+type QueuedEvent = (&'static str, u64, Vec<LeaseState>);
 
 pub(super) async fn watch(State(web): State<HttpState>, call: ApiCall) -> ApiResult<Response> {
-    let (WatchQuery { watch_from }, api) = (call.query()?, web.api.clone());
-    let opened = api.boot_time();
-    if api.partition().partition_mode {
+    let (WatchQuery { watch_from }, service) = (call.query()?, web.service.clone());
+    let opened = service.boot_time();
+    if service.partition().partition_mode {
         return Err(ApiError::not_ready("this node has no quorum"));
     }
-    refresh_clock(&api).await;
-    let (first, from) = match api.deps().leases.start(watch_from) {
-        WatchStart::Gone(index, state) => return gone(&data(&api, opened, index, state)),
+    refresh_clock(&service).await;
+    let (first, from) = match service.deps().leases.start(watch_from) {
+        WatchStart::Gone(index, state) => return gone_response(&lease_event(&service, opened, index, state)),
         WatchStart::Fresh(index, state) => (Some(("state", index, state)), index),
         WatchStart::Changes(_) => (None, watch_from.unwrap_or(0)),
     };
-    let (tx, rx) = mpsc::channel(READER_BOUND);
+    let (tx, rx) = mpsc::channel(READER_BUFFER_EVENTS);
     let task = async move {
         tokio::select! {
-            () = follow(&api, from, &tx) => {}
-            () = quorum_lost(&api) => {}
-            () = keep_clock_fresh(&api) => {}
+            () = follow(&service, from, &tx) => {}
+            () = quorum_lost(&service) => {}
+            () = keep_clock_fresh(&service) => {}
         }
     };
-    web.api.deps().platform.spawn.spawn("lease watcher", Box::pin(task));
-    let api = web.api.clone();
+    web.service.deps().platform.spawn.spawn("lease watcher", Box::pin(task));
+    let service = web.service.clone();
     let queued = futures_util::stream::iter(first).chain(ReceiverStream::new(rx));
     let events = queued.map(move |(name, index, leases)| {
         let event = Event::default().event(name).id(index.to_string());
-        event.json_data(data(&api, opened, index, leases)).unwrap_or_default()
+        event.json_data(lease_event(&service, opened, index, leases)).unwrap_or_default()
     });
     Ok(event_stream(&web, events))
 }
 
 /// Sends the changes after `from` until the reader is gone.
-async fn follow(api: &Api, mut from: u64, tx: &mpsc::Sender<Queued>) {
-    let leases = &api.deps().leases;
+async fn follow(service: &Service, mut from: u64, tx: &mpsc::Sender<QueuedEvent>) {
+    let leases = &service.deps().leases;
     let mut seen = leases.checked_index();
-    let every = progress_interval(api);
+    let every = progress_interval(service);
     let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
     progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while send_changes(leases, &mut from, tx).await {
@@ -90,7 +90,7 @@ async fn follow(api: &Api, mut from: u64, tx: &mpsc::Sender<Queued>) {
 }
 
 /// Returns false when the reader is gone.
-async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Queued>) -> bool {
+async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<QueuedEvent>) -> bool {
     match leases.start(Some(*from)) {
         WatchStart::Changes(changes) => {
             for (index, state) in changes {
@@ -109,38 +109,38 @@ async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Que
 }
 
 /// Returns half the renewal interval, so that a live lease's validity is extended well before it ends.
-fn progress_interval(api: &Api) -> Duration {
-    let every = api.read_machine(|machine, _| machine.timing().map(|timing| timing.renew_every));
+fn progress_interval(service: &Service) -> Duration {
+    let every = service.read_machine(|machine, _| machine.timing().map(|timing| timing.renew_every));
     every.map_or(DEFAULT_PROGRESS_INTERVAL, |every| every.to_duration() / 2)
 }
 
-async fn quorum_lost(api: &Api) {
-    while !api.partition().partition_mode {
+async fn quorum_lost(service: &Service) {
+    while !service.partition().partition_mode {
         tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
     }
 }
 
-async fn keep_clock_fresh(api: &Api) {
+async fn keep_clock_fresh(service: &Service) {
     loop {
-        tokio::time::sleep(progress_interval(api)).await;
-        refresh_clock(api).await;
+        tokio::time::sleep(progress_interval(service)).await;
+        refresh_clock(service).await;
     }
 }
 
-async fn refresh_clock(api: &Api) {
-    let parts = api.deps();
-    parts.leases.clock().refresh(api.log(), &*parts.platform.clock).await;
+async fn refresh_clock(service: &Service) {
+    let deps = service.deps();
+    deps.leases.clock().refresh(service.log(), &*deps.platform.clock).await;
 }
 
-fn data(api: &Api, opened: BootTime, index: u64, leases: Vec<LeaseState>) -> LeaseEvent {
-    let now = api.boot_time();
-    let valid = api.deps().leases.clock().valid_leases(api.log(), now);
+fn lease_event(service: &Service, opened: BootTime, index: u64, leases: Vec<LeaseState>) -> LeaseEvent {
+    let now = service.boot_time();
+    let valid = service.deps().leases.clock().valid_leases(service.log(), now);
     LeaseEvent { index, leases, valid, elapsed_ms: Millis::from(now - opened).0 }
 }
 
-fn gone(event: &LeaseEvent) -> ApiResult<Response> {
-    let data =
+fn gone_response(event: &LeaseEvent) -> ApiResult<Response> {
+    let lease_event =
         serde_json::to_string(event).map_err(ApiError::internal)?;
-    let body = format!("event: state\nid: {}\ndata: {data}\n\n", event.index);
+    let body = format!("event: state\nid: {}\ndata: {lease_event}\n\n", event.index);
     Ok((StatusCode::GONE, [(header::CONTENT_TYPE, "text/event-stream")], body).into_response())
 }

@@ -4,9 +4,9 @@ use super::{ApiCall, Json, JsonResult};
 use cryptorun_core::wire::{DriverTried, NotifyStatus};
 
 pub(super) async fn status(call: ApiCall) -> JsonResult<NotifyStatus> {
-    call.api.notify(call.read()?).await.map(Json)
+    call.service.notify(call.read()?).await.map(Json)
 }
 
 pub(super) async fn test(call: ApiCall) -> JsonResult<Vec<DriverTried>> {
-    call.api.notify_test(&call.caller, call.body()?).await.map(Json)
+    call.service.notify_test(&call.caller, call.body()?).await.map(Json)
 }

@@ -12,10 +12,10 @@ use cryptorun_core::wire::{Accepted, PromotionRequest, PromotionStatus, ReasonRe
 pub(super) async fn create(call: ApiCall) -> ApiResult<Response> {
     let (key, read, request) = (call.key()?, call.read()?, call.body::<PromotionRequest>()?);
     if request.dry_run {
-        let plan = call.api.promotion_dry_run(&call.caller, &request, read).await?;
+        let plan = call.service.promotion_dry_run(&call.caller, &request, read).await?;
         return Ok(Json(plan).into_response());
     }
-    let accepted = call.api.request_promotion(&call.caller, key, &request).await?;
+    let accepted = call.service.request_promotion(&call.caller, key, &request).await?;
     let mut response = (StatusCode::ACCEPTED, Json(&accepted)).into_response();
     if let Outcome::Promotion { id, .. } = &accepted.outcome
         && let Ok(location) = format!("/v1/promotions/{id}").parse()
@@ -26,39 +26,39 @@ pub(super) async fn create(call: ApiCall) -> ApiResult<Response> {
 }
 
 pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<PromotionStatus>> {
-    call.api.promotions(&call.caller, call.read()?).await.map(Json)
+    call.service.promotions(&call.caller, call.read()?).await.map(Json)
 }
 
 pub(super) async fn one(call: ApiCall) -> JsonResult<PromotionStatus> {
-    call.api.promotion(&call.caller, call.id()?, call.read()?).await.map(Json)
+    call.service.promotion(&call.caller, call.id()?, call.read()?).await.map(Json)
 }
 
 pub(super) async fn approve(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.approve(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service.approve(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn break_glass(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.break_glass(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service.break_glass(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn review(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.review(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service.review(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn deny(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.deny(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service.deny(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn cancel(call: ApiCall) -> JsonResult<Accepted> {
     let (key, id, _) = (call.key()?, call.id()?, call.body::<ReasonRequest>()?);
-    call.api.cancel(&call.caller, key, id).await.map(Json)
+    call.service.cancel(&call.caller, key, id).await.map(Json)
 }
 
 pub(super) async fn pause(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.pause(&call.caller, call.key()?, call.body()?).await.map(Json)
+    call.service.pause(&call.caller, call.key()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn unpause(call: ApiCall) -> JsonResult<Accepted> {
     let (key, ScopeQuery { tier, group }) = (call.key()?, call.query()?);
-    call.api.unpause(&call.caller, key, (tier, &group)).await.map(Json)
+    call.service.unpause(&call.caller, key, (tier, &group)).await.map(Json)
 }

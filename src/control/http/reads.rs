@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex};
 
 pub(super) async fn status(call: ApiCall) -> JsonResult<Status> {
-    call.api.status(&call.caller, call.read()?).await.map(Json)
+    call.service.status(&call.caller, call.read()?).await.map(Json)
 }
 
 pub(super) async fn scopes(call: ApiCall) -> JsonResult<Vec<ScopeStatus>> {
-    call.api.scopes(&call.caller, call.read()?).await.map(Json)
+    call.service.scopes(&call.caller, call.read()?).await.map(Json)
 }
 
 pub(super) async fn scope(
@@ -32,11 +32,11 @@ pub(super) async fn scope(
     Path((tier, group)): Path<(String, String)>,
     call: ApiCall,
 ) -> ApiResult<Response> {
-    one_scope(&web, &call.caller, &tier, &group, call.read()?).await
+    scope_response(&web, &call.caller, &tier, &group, call.read()?).await
 }
 
 /// Responds with one scope's status. Shared by the router and the fast path.
-pub(super) async fn one_scope(
+pub(super) async fn scope_response(
     web: &HttpState,
     caller: &Caller,
     tier: &str,
@@ -45,7 +45,7 @@ pub(super) async fn one_scope(
 ) -> ApiResult<Response> {
     let tier: Tier = tier.parse().map_err(ApiError::bad_request)?;
     let show = |inputs, status: &dyn Fn() -> ScopeStatus| web.scope_cache.json(inputs, status);
-    let json = web.api.with_scope_status(caller, tier, group, read, show).await??;
+    let json = web.service.with_scope_status(caller, tier, group, read, show).await??;
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
@@ -69,27 +69,27 @@ impl ScopeCache {
         inputs: StatusInputs,
         status: &dyn Fn() -> ScopeStatus,
     ) -> ApiResult<Bytes> {
-        let mut kept = lock(&self.0);
-        if kept.at != inputs.moment || kept.texts.len() >= CACHED_RESPONSES_MAX {
-            kept.at = inputs.moment;
-            kept.texts.clear();
+        let mut cache = lock(&self.0);
+        if cache.at != inputs.moment || cache.texts.len() >= CACHED_RESPONSES_MAX {
+            cache.at = inputs.moment;
+            cache.texts.clear();
         }
-        if let Some(text) = kept.texts.get(&inputs.scope_and_user) {
+        if let Some(text) = cache.texts.get(&inputs.scope_and_user) {
             return Ok(text.clone());
         }
         let text = serde_json::to_vec(&status());
         let text = Bytes::from(text.map_err(ApiError::internal)?);
-        kept.texts.insert(inputs.scope_and_user, text.clone());
+        cache.texts.insert(inputs.scope_and_user, text.clone());
         Ok(text)
     }
 }
 
 pub(super) async fn regions(call: ApiCall) -> JsonResult<Vec<RegionStatus>> {
-    call.api.regions(call.read()?).await.map(Json)
+    call.service.regions(call.read()?).await.map(Json)
 }
 
 pub(super) async fn request(Path(key): Path<String>, call: ApiCall) -> JsonResult<Request> {
-    call.api.request(&call.caller, &key, call.read()?).await.map(Json)
+    call.service.request(&call.caller, &key, call.read()?).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -99,7 +99,7 @@ struct ExplainQuery {
 
 pub(super) async fn explain(call: ApiCall) -> JsonResult<Explanation> {
     let (ScopeQuery { tier, group }, ExplainQuery { target }) = (call.query()?, call.query()?);
-    call.api.explain(&call.caller, (tier, &group), &target, call.read()?).await.map(Json)
+    call.service.explain(&call.caller, (tier, &group), &target, call.read()?).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -112,12 +112,12 @@ struct JournalQuery {
 pub(super) async fn journal(call: ApiCall) -> ApiResult<Response> {
     let JournalQuery { scope, region } = call.query()?;
     let scope: ScopeId = scope.parse().map_err(ApiError::bad_request)?;
-    let (at, path) = call.api.journal_address(&scope, region.as_deref())?;
+    let (at, path) = call.service.journal_address(&scope, region.as_deref())?;
     Err(ApiError::Moved { at, path })
 }
 
 pub(super) async fn whoami(call: ApiCall) -> Json<WhoAmI> {
-    Json(call.api.whoami(&call.caller))
+    Json(call.service.whoami(&call.caller))
 }
 
 pub(super) async fn openapi() -> Response {

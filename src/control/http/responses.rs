@@ -86,14 +86,14 @@ pub(super) async fn middleware(
 ) -> Response {
     let uri = request.uri().clone();
     let identity = peer_of(request.extensions()).map(|peer| Arc::clone(&peer.id));
-    let answer = async {
+    let handler = async {
         let (head, body) = request.into_parts();
         match read_body(body).await {
             Ok(body) => next.run(Request::from_parts(head, Body::from(body))).await,
             Err(error) => error.into_response(),
         }
     };
-    with_request_limits(&web, &uri, identity.as_ref(), answer).await
+    with_request_limits(&web, &uri, identity.as_ref(), handler).await
 }
 
 /// Applies the rate limit and timeout to a request, then audits a denial, completes a redirect and counts the response.
@@ -102,24 +102,24 @@ pub(super) async fn with_request_limits(
     web: &HttpState,
     uri: &Uri,
     identity: Option<&Arc<SpiffeId>>,
-    answer: impl Future<Output = Response>,
+    handler: impl Future<Output = Response>,
 ) -> Response {
     let refused = identity.and_then(|identity| web.limiter.check(identity).err());
     let long = ["/v1/cluster/", "/v1/simulations", "/v1/refusals"]
         .iter()
         .any(|of| uri.path().starts_with(of));
-    let within = if long { LONG_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let timeout = if long { LONG_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
     let mut response = match refused {
         Some(error) => error.into_response(),
         // The timeout covers only the response head, so it does not end streams.
-        None => tokio::time::timeout(within, answer).await.unwrap_or_else(|_| ApiError::OutcomeUnknown.into_response()),
+        None => tokio::time::timeout(timeout, handler).await.unwrap_or_else(|_| ApiError::OutcomeUnknown.into_response()),
     };
     let denial = response.extensions_mut().remove::<AccessDenied>();
     if let (Some(AccessDenied(why)), Some(identity)) = (denial, identity) {
         // A certificate without a valid identity has no actor to audit.
         if let Ok(caller) = Caller::new(Arc::clone(identity), None) {
-            let actor = web.api.log_actor(&caller);
-            web.api.record_denial(actor, audit_subject(uri.path()), &why);
+            let actor = web.service.log_actor(&caller);
+            web.service.record_denial(actor, audit_subject(uri.path()), &why);
         }
     }
     if let Some(redirect) = response.extensions_mut().remove::<RedirectTarget>() {
@@ -136,7 +136,7 @@ pub(super) async fn with_request_limits(
         400..=499 => "4xx",
         _ => "5xx",
     };
-    web.api.deps().metrics.api_answers_total.inc([class]);
+    web.service.deps().metrics.api_answers_total.inc([class]);
     response
 }
 
@@ -146,7 +146,7 @@ fn audit_subject(path: &str) -> &str {
     id.and_then(|rest| rest.split('/').next()).filter(|id| !id.is_empty()).unwrap_or(path)
 }
 
-pub(super) async fn no_route(request: Request) -> ApiError {
+pub(super) async fn route_not_found(request: Request) -> ApiError {
     let path = request.uri().path();
     let of_workers =
         ["/v1/warm", "/v1/journal", "/v1/beliefs"].iter().any(|it| path.starts_with(it));
@@ -158,7 +158,7 @@ pub(super) async fn no_route(request: Request) -> ApiError {
     })
 }
 
-pub(super) async fn no_method(request: Request) -> Response {
+pub(super) async fn method_not_allowed(request: Request) -> Response {
     problem_response(&Problem {
         kind: format!("{}method_not_allowed", crate::problem::PROBLEM_BASE),
         title: "Method not allowed".to_owned(),

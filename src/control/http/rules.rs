@@ -6,34 +6,34 @@ use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};
 
 pub(super) async fn config(call: ApiCall) -> JsonResult<ClusterConfig> {
-    call.api.config(call.read()?).await.map(Json)
+    call.service.config(call.read()?).await.map(Json)
 }
 
 pub(super) async fn config_diff(call: ApiCall) -> JsonResult<Vec<Edit>> {
-    call.api.config_diff(&call.caller, &call.body()?).map(Json)
+    call.service.config_diff(&call.caller, &call.body()?).map(Json)
 }
 
 pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<RuleStatus>> {
-    call.api.rules(&call.caller, call.read()?).await.map(Json)
+    call.service.rules(&call.caller, call.read()?).await.map(Json)
 }
 
 pub(super) async fn one(call: ApiCall) -> JsonResult<RuleStatus> {
-    call.api.rule(&call.caller, call.id()?, call.read()?).await.map(Json)
+    call.service.rule(&call.caller, call.id()?, call.read()?).await.map(Json)
 }
 
 pub(super) async fn create(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.propose_rule(&call.caller, call.key()?, call.body()?).await.map(Json)
+    call.service.propose_rule(&call.caller, call.key()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn approve(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.approve_rule(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service.approve_rule(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn deny(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.deny_rule(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service.deny_rule(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn cancel(call: ApiCall) -> JsonResult<Accepted> {
     let (key, id, _) = (call.key()?, call.id()?, call.body::<ReasonRequest>()?);
-    call.api.cancel_rule(&call.caller, key, id).await.map(Json)
+    call.service.cancel_rule(&call.caller, key, id).await.map(Json)
 }

@@ -16,41 +16,41 @@ use tokio_stream::wrappers::ReceiverStream;
 const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<SessionStatus>> {
-    call.api.sessions(call.read()?).await.map(Json)
+    call.service.sessions(call.read()?).await.map(Json)
 }
 
 pub(super) async fn open(call: ApiCall) -> JsonResult<SessionOpened> {
-    call.api.open_session(&call.caller, call.body()?).await.map(Json)
+    call.service.open_session(&call.caller, call.body()?).await.map(Json)
 }
 
 pub(super) async fn renew(call: ApiCall) -> JsonResult<RenewAnswer> {
     let (session, known) = (call.id()?, call.query::<KnownVersions>()?);
-    call.api.renew(&call.caller, session, call.body()?, known).await.map(Json)
+    call.service.renew(&call.caller, session, call.body()?, known).await.map(Json)
 }
 
 pub(super) async fn release(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.release(&call.caller, call.id()?, call.body()?).await.map(Json)
+    call.service.release(&call.caller, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn handover(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.handover(&call.caller, call.id()?, call.body()?).await.map(Json)
+    call.service.handover(&call.caller, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn record_comparison(call: ApiCall) -> JsonResult<Accepted> {
     let (key, session, comparison) = (call.key()?, call.id()?, call.body()?);
-    call.api.compared_trades(&call.caller, key, session, comparison).await.map(Json)
+    call.service.compared_trades(&call.caller, key, session, comparison).await.map(Json)
 }
 
 pub(super) async fn audit_data_act(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.audit_data_act(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service.audit_data_act(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn end(call: ApiCall) -> JsonResult<Accepted> {
-    call.api.end_session(&call.caller, call.id()?).await.map(Json)
+    call.service.end_session(&call.caller, call.id()?).await.map(Json)
 }
 
 pub(super) async fn directives(State(web): State<HttpState>, call: ApiCall) -> ApiResult<Response> {
-    let events = ReceiverStream::new(call.api.directives(&call.caller, call.id()?)?)
+    let events = ReceiverStream::new(call.service.directives(&call.caller, call.id()?)?)
         .filter_map(|set| async move { Event::default().event("directives").json_data(set).ok() });
     Ok(event_stream(&web, events))
 }

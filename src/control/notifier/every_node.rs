@@ -1,7 +1,7 @@
 //! Delivers a notice from every node: a test, because any node may lead next, and a traffic command, because each
 //! host may have its own load balancer.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::drivers::{DELIVERY_TIMEOUT, DeliveryError};
 use crate::log::MemberView;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
@@ -24,35 +24,35 @@ pub(crate) enum NodeResult {
 
 /// Delivers a notice through a driver: a traffic command on every node that responds, anything else from this node.
 pub(super) async fn deliver(
-    api: &Api,
+    service: &Service,
     driver: &Name,
     notice: &NoticeSent,
 ) -> Result<(), DeliveryError> {
-    let is_command = api.read_machine(|machine, _| {
+    let is_command = service.read_machine(|machine, _| {
         let driver = machine.cluster().and_then(|cluster| cluster.config.driver(driver));
         driver.is_some_and(|it| matches!(it.way, Way::Command { .. }))
     });
     if !is_command || notice.event != Event::Leads.as_str() {
-        return deliver_here(api, driver, notice).await;
+        return deliver_here(service, driver, notice).await;
     }
     // An unavailable node gets the notice with the next reminder.
-    let results = deliver_everywhere(api, driver, notice).await;
+    let results = deliver_everywhere(service, driver, notice).await;
     failures(&results, None).map_or(Ok(()), |why| Err(DeliveryError::Failed(why)))
 }
 
 pub(crate) async fn deliver_here(
-    api: &Api,
+    service: &Service,
     driver: &Name,
     notice: &NoticeSent,
 ) -> Result<(), DeliveryError> {
-    let driver = api.read_machine(|machine, _| machine.cluster()?.config.driver(driver).cloned());
+    let driver = service.read_machine(|machine, _| machine.cluster()?.config.driver(driver).cloned());
     let driver = driver.ok_or_else(|| "the driver is not configured any more".to_owned())?;
-    api.deps().notification_sender.send(&driver, notice).await
+    service.deps().notification_sender.send(&driver, notice).await
 }
 
 /// Delivers a notice from all members at once. Only the leader may ask the others.
 pub(crate) async fn deliver_everywhere(
-    api: &Api,
+    service: &Service,
     driver: &Name,
     notice: &NoticeSent,
 ) -> Vec<(RegionName, NodeResult)> {
@@ -60,7 +60,7 @@ pub(crate) async fn deliver_everywhere(
     let ask = async |member: MemberView| {
         let reply = match member.answered {
             Some(_) => {
-                peer_rpc::ask(api.log(), member.node, &request, REMOTE_DELIVERY_TIMEOUT).await.ok()
+                peer_rpc::ask(service.log(), member.node, &request, REMOTE_DELIVERY_TIMEOUT).await.ok()
             }
             None => None,
         };
@@ -71,11 +71,11 @@ pub(crate) async fn deliver_everywhere(
         };
         (member.at.region, result)
     };
-    let others = api.log().members().into_iter().filter(|it| it.node != api.log().node());
-    let (own, others) = tokio::join!(deliver_here(api, driver, notice), join_all(others.map(ask)));
+    let others = service.log().members().into_iter().filter(|it| it.node != service.log().node());
+    let (own, others) = tokio::join!(deliver_here(service, driver, notice), join_all(others.map(ask)));
     let own =
         own.map_or_else(|why| NodeResult::Failed(why.to_string()), |()| NodeResult::Delivered);
-    [(api.region().clone(), own)].into_iter().chain(others).collect()
+    [(service.region().clone(), own)].into_iter().chain(others).collect()
 }
 
 /// Describes the failures, naming the regions unless all have the same. `unavailable` is the cause for a node that

@@ -1,6 +1,6 @@
 //! Records the start and the end of incidents while this node leads.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::log::Proposal;
 use cryptorun_core::controller::incident::{LocalView, incidents, open_incident_commands};
 use cryptorun_core::machine::Machine;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// An incident ends when it has been gone for this long, so that a gap in the reports does not resolve it.
-const ENDS_AFTER: Duration = Duration::from_secs(10);
+const INCIDENT_END_DELAY: Duration = Duration::from_secs(10);
 
 /// Returns whether every incident that pages has its record.
 pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
@@ -30,9 +30,9 @@ pub(super) struct IncidentTracker {
 
 impl IncidentTracker {
     /// Brings the records up to date. A failed proposal is repeated by the next call.
-    pub async fn update(&mut self, api: &Api) {
-        let (local, now) = (api.local_view(), api.boot_time());
-        let (mut commands, gone) = api.read_machine(|machine, _| {
+    pub async fn update(&mut self, service: &Service) {
+        let (local, now) = (service.local_view(), service.boot_time());
+        let (mut commands, gone) = service.read_machine(|machine, _| {
             let found = incidents(machine, &diagnose(machine), &local);
             let pages = |subject: &Name| {
                 let mut paging = found.iter().filter(|it| it.severity == Severity::Page);
@@ -46,12 +46,12 @@ impl IncidentTracker {
         self.gone_since.retain(|subject, _| gone.contains(subject));
         for subject in gone {
             let ago = now - *self.gone_since.entry(subject.clone()).or_insert(now);
-            if ago >= ENDS_AFTER {
+            if ago >= INCIDENT_END_DELAY {
                 commands.push(Command::CloseIncident(CloseIncident { subject, ago: ago.into() }));
             }
         }
         for command in commands {
-            if let Err(error) = api.log().propose(Proposal::new(Actor::Controller, command)).await {
+            if let Err(error) = service.log().propose(Proposal::new(Actor::Controller, command)).await {
                 tracing::warn!(%error, "cannot record an incident");
             }
         }

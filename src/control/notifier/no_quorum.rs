@@ -3,7 +3,7 @@
 //! A node cannot tell a lost quorum from its own region being cut off. Its alert therefore has the name of its region,
 //! like the alert that a leader would open for that region, and receivers merge the two.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::views::diagnoses;
 use cryptorun_core::controller::incident::incidents;
 use cryptorun_core::machine::notify::incidents::{page, resolve};
@@ -23,21 +23,21 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 const PAGE_AFTER_MIN: Millis = Millis::secs(30);
 const RESOLVE_ATTEMPTS: usize = 10;
 
-pub(super) async fn run(api: &Api) {
+pub(super) async fn run(service: &Service) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(record) = confirmed_loss(api) else { continue };
-        let paged = page_until_back(api, &record).await;
-        let ended = now(api);
+        let Some(record) = confirmed_quorum_loss(service) else { continue };
+        let paged = page_until_quorum_returns(service, &record).await;
+        let ended = now(service);
         // The leader resolves the alert if it has opened it too. Its record arrives with the log.
         tokio::time::sleep(POLL_INTERVAL).await;
-        let is_known = api.read_machine(|machine, _| {
+        let is_known = service.read_machine(|machine, _| {
             let known = machine.incidents().get(&record.opening.subject);
             known.is_some_and(|it| it.ended.is_none_or(|end| end.wall > record.began.wall))
         });
         for driver in paged.iter().filter(|_| !is_known) {
             for _ in 0..RESOLVE_ATTEMPTS {
-                if send(api, driver, &resolve(&record, ended)).await {
+                if send(service, driver, &resolve(&record, ended)).await {
                     break;
                 }
                 tokio::time::sleep(REPEAT_INTERVAL).await;
@@ -46,10 +46,10 @@ pub(super) async fn run(api: &Api) {
     }
 }
 
-fn confirmed_loss(api: &Api) -> Option<IncidentRecord> {
-    let lasting = api.log().quorum_lost_for()?;
-    let (local, opened) = (api.local_view(), now(api));
-    api.read_machine(|machine, _| {
+fn confirmed_quorum_loss(service: &Service) -> Option<IncidentRecord> {
+    let lasting = service.log().quorum_lost_for()?;
+    let (local, opened) = (service.local_view(), now(service));
+    service.read_machine(|machine, _| {
         let is_due = machine.has_cluster_version(INCIDENTS_SINCE)
             && lasting > machine.limits().detection.max(PAGE_AFTER_MIN)
             && machine.silencing_drain(&local.region).is_none();
@@ -61,23 +61,23 @@ fn confirmed_loss(api: &Api) -> Option<IncidentRecord> {
 }
 
 /// Follows the escalation ladder until the quorum is back. Returns the drivers that delivered the page.
-async fn page_until_back(api: &Api, record: &IncidentRecord) -> BTreeSet<Name> {
-    let (notice, clock) = (page(&record.opening, record.opened), &api.deps().platform.clock);
+async fn page_until_quorum_returns(service: &Service, record: &IncidentRecord) -> BTreeSet<Name> {
+    let (notice, clock) = (page(&record.opening, record.opened), &service.deps().platform.clock);
     let (begun, mut paged) = (clock.boot(), BTreeSet::new());
     let mut next_round = begun;
-    while api.log().quorum_lost_for().is_some() {
+    while service.log().quorum_lost_for().is_some() {
         if clock.boot() >= next_round {
             next_round = clock.boot() + REPEAT_INTERVAL;
             let notify =
-                api.read_machine(|machine, _| machine.cluster().map(|it| it.config.notify.clone()));
+                service.read_machine(|machine, _| machine.cluster().map(|it| it.config.notify.clone()));
             let notify = notify.unwrap_or_default();
             for level in &notify.ladder {
                 if !paged.is_empty() && clock.boot() - begun < level.after.to_duration() {
                     break;
                 }
                 for name in &level.ring {
-                    let forgets = notify.drivers.get(name).is_some_and(|it| it.way.needs_resend());
-                    if (forgets || !paged.contains(name)) && send(api, name, &notice).await {
+                    let needs_resend = notify.drivers.get(name).is_some_and(|it| it.way.needs_resend());
+                    if (needs_resend || !paged.contains(name)) && send(service, name, &notice).await {
                         paged.insert(name.clone());
                     }
                 }
@@ -88,16 +88,16 @@ async fn page_until_back(api: &Api, record: &IncidentRecord) -> BTreeSet<Name> {
     paged
 }
 
-async fn send(api: &Api, name: &Name, notice: &Notice) -> bool {
-    let found = api.read_machine(|machine, _| {
+async fn send(service: &Service, name: &Name, notice: &Notice) -> bool {
+    let found = service.read_machine(|machine, _| {
         let cluster = machine.cluster()?;
         Some((cluster.config.driver(name)?.clone(), NoticeSent::of(notice, cluster)))
     });
     let Some((driver, notice)) = found else { return false };
-    let sent = api.deps().notification_sender.send(&driver, &notice).await;
+    let sent = service.deps().notification_sender.send(&driver, &notice).await;
     sent.inspect_err(|why| tracing::warn!(driver = %name, %why, "notification failed")).is_ok()
 }
 
-fn now(api: &Api) -> Stamp {
-    Stamp { wall: api.cluster_time(), ..api.read_machine(|machine, _| machine.now()) }
+fn now(service: &Service) -> Stamp {
+    Stamp { wall: service.cluster_time(), ..api.read_machine(|machine, _| machine.now()) }
 }

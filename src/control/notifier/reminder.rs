@@ -4,7 +4,7 @@
 //! repeating them. It does not know the alerts resolved just before it took over, but those expire once they are not
 //! repeated. Reminders add nothing to the Raft log or the audit log.
 
-use crate::service::Api;
+use crate::service::Service;
 use crate::drivers::DeliveryError;
 use crate::log::read_machine;
 use cryptorun_core::machine::Machine;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// Maximum delay before a new or resolved alert is sent.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Matches the interval at which Prometheus repeats an alert.
-const REPEAT_EVERY: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Matches how long Prometheus repeats a resolved alert, so that a restarting receiver still gets it.
 const RESOLVED_RETENTION: Duration = Duration::from_secs(15 * 60);
 
@@ -50,8 +50,8 @@ impl DriverAlerts {
 }
 
 /// Sends reminders forever. Run it only while this node is the leader.
-pub(super) async fn remind(api: &Api) {
-    tokio::join!(repeat_alerts(api), repeat_traffic_notices(api));
+pub(super) async fn remind(service: &Service) {
+    tokio::join!(repeat_alerts(service), repeat_traffic_notices(service));
 }
 
 /// The driver and subject of each failing reminder, so that a failure is logged only once.
@@ -78,17 +78,17 @@ impl FailingReminders {
 
 /// Repeats each scope's holder to the traffic drivers. This is a no-op unless a load balancer was reloaded and lost its
 /// routing.
-async fn repeat_traffic_notices(api: &Api) {
+async fn repeat_traffic_notices(service: &Service) {
     let mut failing = FailingReminders::default();
     loop {
-        tokio::time::sleep(REPEAT_EVERY).await;
-        let due = read_machine(api.log(), |machine, _| {
+        tokio::time::sleep(REPEAT_INTERVAL).await;
+        let due = read_machine(service.log(), |machine, _| {
             let Some(cluster) = machine.cluster() else { return Vec::new() };
             let with_body = |call: PendingDelivery| (NoticeSent::of(&call.notice, cluster), call);
             traffic::completed_redirects(machine).into_iter().map(with_body).collect::<Vec<_>>()
         });
         let reminders = due.into_iter().map(async |(sent, call)| {
-            let result = super::every_node::deliver(api, &call.driver, &sent).await;
+            let result = super::every_node::deliver(service, &call.driver, &sent).await;
             (call, result)
         });
         for (call, outcome) in join_all(reminders).await {
@@ -97,29 +97,29 @@ async fn repeat_traffic_notices(api: &Api) {
     }
 }
 
-async fn repeat_alerts(api: &Api) {
+async fn repeat_alerts(service: &Service) {
     let mut reminders: BTreeMap<Name, DriverAlerts> = BTreeMap::new();
     let mut failing = FailingReminders::default();
     let alerts = Name::new("alerts");
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let drivers = read_machine(api.log(), |machine, _| drivers_needing_reminders(machine));
+        let drivers = read_machine(service.log(), |machine, _| drivers_needing_reminders(machine));
         reminders.retain(|name, _| drivers.contains_key(name));
         for (name, (driver, firing)) in drivers {
-            let now = api.boot_time();
+            let now = service.boot_time();
             let reminders = reminders.entry(name.clone()).or_default();
             let changed = reminders.update(firing, now);
             if !changed && now < reminders.repeat_at {
                 continue;
             }
-            reminders.repeat_at = now + REPEAT_EVERY;
+            reminders.repeat_at = now + REPEAT_INTERVAL;
             let firing: Vec<NoticeSent> = reminders.firing.values().cloned().collect();
-            let over: Vec<NoticeSent> =
+            let resolved: Vec<NoticeSent> =
                 reminders.resolved.values().map(|(it, _)| it.clone()).collect();
-            if firing.is_empty() && over.is_empty() {
+            if firing.is_empty() && resolved.is_empty() {
                 continue;
             }
-            let outcome = api.deps().notification_sender.remind(&driver, &firing, &over).await;
+            let outcome = service.deps().notification_sender.remind(&driver, &firing, &resolved).await;
             failing.record_result(&name, &alerts, outcome);
         }
     }
@@ -130,10 +130,10 @@ fn drivers_needing_reminders(
     machine: &Machine,
 ) -> BTreeMap<Name, (Driver, BTreeMap<NoticeKey, NoticeSent>)> {
     let Some(cluster) = machine.cluster() else { return BTreeMap::new() };
-    let forget =
+    let needing_resend =
         cluster.config.notify.drivers.iter().filter(|(_, driver)| driver.way.needs_resend());
     let mut found: BTreeMap<_, _> =
-        forget.map(|(name, driver)| (name.clone(), (driver.clone(), BTreeMap::new()))).collect();
+        needing_resend.map(|(name, driver)| (name.clone(), (driver.clone(), BTreeMap::new()))).collect();
     if found.is_empty() {
         return found;
     }

@@ -1,7 +1,7 @@
 //! Handles requests from other nodes.
 
 use super::messages::{ForwardError, MemberProgress, PeerReply, PeerRequest, Propose, encode};
-use crate::service::Api;
+use crate::service::Service;
 use crate::authz::{authorize, is_forwardable};
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::log::{Committed, ForwardHandler, MemberView, Proposal};
@@ -34,7 +34,7 @@ impl RejectReason {
 }
 
 /// Responds to the requests of other nodes.
-pub struct PeerHandler(pub Api);
+pub struct PeerHandler(pub Service);
 
 #[async_trait]
 impl ForwardHandler for PeerHandler {
@@ -72,26 +72,26 @@ impl PeerHandler {
     }
 
     async fn respond(&self, from: u64, message: PeerRequest) -> PeerReply {
-        let parts = self.0.deps();
+        let deps = self.0.deps();
         match message {
             PeerRequest::Ping => {
                 self.0.record_probe(from);
                 PeerReply::Pong {
-                    wall: parts.platform.clock.wall(),
+                    wall: deps.platform.clock.wall(),
                     hears: self.0.recent_probers(),
                 }
             }
             PeerRequest::Late(reports) => self.record_late_reports(from, reports),
-            PeerRequest::LogTime => PeerReply::LogTime(parts.log.log_time()),
+            PeerRequest::LogTime => PeerReply::LogTime(deps.log.log_time()),
             PeerRequest::Hello => PeerReply::Hello(self.0.hello()),
             PeerRequest::Standing { hash_at } => PeerReply::Standing {
                 standing: Box::new(self.0.node_status()),
-                hash: hash_at.and_then(|index| parts.log.state_hash_at(index)),
+                hash: hash_at.and_then(|index| deps.log.state_hash_at(index)),
             },
             PeerRequest::Credentials => {
                 PeerReply::Credentials(self.0.own_credentials().map(Box::new))
             }
-            PeerRequest::Deliver { .. } if parts.log.leadership().borrow().leader != Some(from) => {
+            PeerRequest::Deliver { .. } if deps.log.leadership().borrow().leader != Some(from) => {
                 refusal(format!("node {from} is not the leader"))
             }
             PeerRequest::Deliver { driver, notice } => {
@@ -100,7 +100,7 @@ impl PeerHandler {
             }
             PeerRequest::Members => {
                 let progress = |MemberView { node, matched, answered, .. }: MemberView| MemberProgress { node, matched, answered };
-                PeerReply::Members(parts.log.members().into_iter().map(progress).collect())
+                PeerReply::Members(deps.log.members().into_iter().map(progress).collect())
             }
             PeerRequest::Propose(propose) => match self.admit(from, &propose) {
                 Ok(()) => self.propose(from, *propose).await,

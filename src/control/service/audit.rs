@@ -1,6 +1,6 @@
 //! Audit log operations: paging, signed checkpoints, inclusion proofs and hash chain verification.
 
-use super::{Api, ReadQuery};
+use super::{Service, ReadQuery};
 use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::model::audit::{
     AuditEntry, AuditFilter, Checkpoint, Proof, ProofBuilder, Signed, verify,
@@ -26,18 +26,18 @@ const PAGE_DEFAULT: usize = 100;
 /// Maximum number of entries scanned for one filtered response: about 3 MB of disk reads at worst.
 const SCAN_MAX: usize = 10 * PAGE_MAX;
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/audit`.
-    pub async fn audit(&self, which: AuditQuery, query: ReadQuery) -> ApiResult<AuditPage> {
+    pub async fn audit(&self, page_query: AuditQuery, query: ReadQuery) -> ApiResult<AuditPage> {
         self.prepare_read(query).await?;
         let (start, end) = self.audit_span();
-        let limit = which.limit.unwrap_or(PAGE_DEFAULT).clamp(1, PAGE_MAX);
-        if !which.filter.is_empty() {
-            let from = which.from.unwrap_or(1).max(start.seq + 1);
-            return self.filtered_audit_page(from, limit, &which.filter, (start, end)).await;
+        let limit = page_query.limit.unwrap_or(PAGE_DEFAULT).clamp(1, PAGE_MAX);
+        if !page_query.filter.is_empty() {
+            let from = page_query.from.unwrap_or(1).max(start.seq + 1);
+            return self.filtered_audit_page(from, limit, &page_query.filter, (start, end)).await;
         }
         let newest = (end.seq + 1).saturating_sub(limit as u64);
-        let from = which.from.unwrap_or(newest).max(start.seq + 1);
+        let from = page_query.from.unwrap_or(newest).max(start.seq + 1);
         let entries = self.audit_entries(from, limit).await?;
         Ok(AuditPage { entries, start, end, through: None })
     }
@@ -80,19 +80,19 @@ impl Api {
     /// Reads recent entries from the state machine and older ones from this node's audit files.
     async fn audit_entries(&self, from: u64, max: usize) -> ApiResult<Vec<AuditEntry>> {
         let from = from.max(1);
-        let (oldest, mut kept) = self.read_machine(|machine, _| {
+        let (oldest, mut in_memory) = self.read_machine(|machine, _| {
             let audit = machine.audit();
             let oldest = audit.keys().next().copied().unwrap_or(0);
             let reaches = from.saturating_add(max as u64) > oldest;
-            let kept = audit.range(from..).take(if reaches { max } else { 0 });
-            (oldest, kept.map(|(_, entry)| entry.clone()).collect::<Vec<_>>())
+            let in_memory = audit.range(from..).take(if reaches { max } else { 0 });
+            (oldest, in_memory.map(|(_, entry)| entry.clone()).collect::<Vec<_>>())
         });
         if from >= oldest {
-            return Ok(kept);
+            return Ok(in_memory);
         }
-        let filed = self.log().audit(from, max).await.map_err(|error| ApiError::internal(format!("cannot read this node's audit log: {error}")))?;
-        let mut entries: Vec<_> = filed.into_iter().filter(|entry| entry.seq < oldest).collect();
-        entries.append(&mut kept);
+        let from_files = self.log().audit(from, max).await.map_err(|error| ApiError::internal(format!("cannot read this node's audit log: {error}")))?;
+        let mut entries: Vec<_> = from_files.into_iter().filter(|entry| entry.seq < oldest).collect();
+        entries.append(&mut in_memory);
         entries.truncate(max);
         Ok(entries)
     }

@@ -5,7 +5,7 @@
 //! and proposes the backup in parts.
 
 use super::init::node_addresses;
-use super::{Api, ReadQuery};
+use super::{Service, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use base64::Engine;
@@ -24,14 +24,14 @@ use cryptorun_raft::codec::record;
 /// Version of the backup format.
 const FORMAT: u32 = 1;
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/cluster/backup`: returns state confirmed by a quorum or, with `alone`, this node's state
     /// including uncommitted entries.
     pub async fn backup(&self, alone: bool) -> ApiResult<Backup> {
         if alone {
-            let cannot =
+            let unreadable =
                 |error| ApiError::internal(format!("cannot read the log: {error}"));
-            let alone = self.log().local_snapshot().await.map_err(cannot)?;
+            let alone = self.log().local_snapshot().await.map_err(unreadable)?;
             return encode_backup(&alone.machine, alone.index, alone.committed);
         }
         self.prepare_read(ReadQuery::default()).await?;
@@ -58,15 +58,15 @@ impl Api {
                 addresses.len()
             )));
         }
-        let gathered = self.gather_voters(&addresses).await?;
+        let initial = self.gather_voters(&addresses).await?;
         let needs = begin.cluster.version;
-        if gathered.version < needs {
+        if initial.version < needs {
             return Err(ApiError::conflict(format!(
                     "the backup needs cluster version {needs}, and a node supports only up to {}",
-                    gathered.version
+                    initial.version
                 )));
         }
-        self.start_raft(&gathered).await?;
+        self.start_raft(&initial).await?;
         // A repeated request resumes the restore in progress.
         let next = self.read_machine(|machine, _| {
             let restored = machine.restored()?;

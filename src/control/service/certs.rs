@@ -1,13 +1,13 @@
 //! Operations that list the nodes' certificates and trusted CAs.
 
-use super::Api;
+use super::Service;
 use super::nodes::PeerQueryError;
 use crate::peer_rpc::{PeerReply, PeerRequest};
 use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::wire::{Credentials, NodeCredentials};
 use futures_util::future::join_all;
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/certs`: returns this process's certificates, or an error if it runs without TLS.
     pub fn node_certs(&self) -> ApiResult<Credentials> {
         self.own_credentials().ok_or_else(|| ApiError::conflict("this node runs without certificates"))

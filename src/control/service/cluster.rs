@@ -1,6 +1,6 @@
 //! Cluster operations: status, leadership transfer, snapshots and configuration drift.
 
-use super::{Api, ReadQuery, resolve_region};
+use super::{Service, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::clock_sync::is_clock_wrong;
 use crate::log::MemberView;
@@ -14,10 +14,10 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Accepted, ClusterStatus, Consistency, Member, TransferRequest};
 use cryptorun_platform::boxed;
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/cluster`.
     pub async fn cluster(&self, query: ReadQuery) -> ApiResult<ClusterStatus> {
-        let mut seen = match self.read_context(query).await {
+        let mut context = match self.read_context(query).await {
             // An uninitialized cluster has no quorum to confirm a read, and no state that could be stale.
             Err(_) if self.cluster_id().is_none() => {
                 self.ensure_peers_are_uninitialized().await?;
@@ -26,13 +26,13 @@ impl Api {
             }
             other => other?,
         };
-        let members = self.members_with_progress(&mut seen).await;
+        let members = self.members_with_progress(&mut context).await;
         let leader = self.log().leadership().borrow().leader;
         let (hash_index, state_hash) = self.log().state_hash();
         Ok(self.read_machine(|machine, index| {
             let cluster = machine.cluster();
             let config = cluster.map(|c| &c.config);
-            let mut at = views::read_at(machine, index, &seen);
+            let mut at = views::read_at(machine, index, &context);
             at.index = hash_index;
             ClusterStatus {
                 at,
@@ -49,13 +49,13 @@ impl Api {
 
     /// Returns the members with their replication progress, fetched from the leader. Uses this node's own view for a
     /// stale read or if the leader does not respond.
-    async fn members_with_progress(&self, seen: &mut ReadContext) -> Vec<MemberView> {
+    async fn members_with_progress(&self, context: &mut ReadContext) -> Vec<MemberView> {
         let mut members = self.log().members();
         let leadership = *self.log().leadership().borrow();
         let Some(leader) = leadership.leader.filter(|_| !leadership.may_propose) else {
             return members;
         };
-        if seen.consistency == Consistency::Stale {
+        if context.consistency == Consistency::Stale {
             return members;
         }
         let reply = self.query_peer(leader, &PeerRequest::Members).await;
@@ -65,9 +65,9 @@ impl Api {
                 (member.matched, member.answered) = (known.matched, known.answered);
             }
         }
-        let answer = members.iter().filter(|m| m.voter && m.answered.is_some()).count();
-        if answer > 0 {
-            seen.voters.up = u32::try_from(answer).unwrap_or(u32::MAX);
+        let responding = members.iter().filter(|m| m.voter && m.answered.is_some()).count();
+        if responding > 0 {
+            context.voters.up = u32::try_from(responding).unwrap_or(u32::MAX);
         }
         members
     }

@@ -1,7 +1,7 @@
 //! Operations that drain a region and return it to service.
 
 use super::promotions::check_reason_length;
-use super::{Api, ReadQuery, resolve_region};
+use super::{Service, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::problem::{ApiResult};
 use cryptorun_core::machine::drain_plan;
@@ -11,7 +11,7 @@ use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, DrainRequest, DrainStatus};
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/regions/{region}/drain`: returns a drain's progress, or the plan for a new drain.
     pub async fn drain_status(
         &self,

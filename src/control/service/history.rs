@@ -1,6 +1,6 @@
 //! Operations on this node's recorded history: simulations, incident exports and the refusal ledger.
 
-use super::{Api, resolve_region, resolve_scope};
+use super::{Service, resolve_region, resolve_scope};
 use crate::history::{ReportHistory, day_of};
 use crate::problem::{ApiError, ApiResult};
 use crate::refusals::refusals;
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// About half a day of history for three regions.
 const INCIDENT_BYTES_MAX: usize = 64 << 20;
 
-impl Api {
+impl Service {
     /// Handles `POST /v1/simulations`: replays this node's history to show what would have been decided.
     pub async fn simulate(
         &self,
@@ -73,7 +73,7 @@ impl Api {
     ) -> ApiResult<T> {
         let cancel = CancellationToken::new();
         let history = self.deps().history.with_cancellation(cancel.clone());
-        let _waits = cancel.drop_guard();
+        let _cancel_on_drop = cancel.drop_guard();
         let task = tokio::task::spawn_blocking(move || read(&history)).await;
         task.map_err(|_| ApiError::internal("reading the history was stopped"))?
             .map_err(|e| ApiError::internal(format!("cannot read the recorded history: {e}")))

@@ -3,7 +3,7 @@
 //! That node waits until every configured node responds, starts Raft with them as voters, and proposes the initial
 //! configuration. Repeating the request completes an interrupted initialization.
 
-use super::Api;
+use super::Service;
 use crate::authz::authorize;
 use crate::caller::Caller;
 use crate::log::Member;
@@ -36,7 +36,7 @@ pub(super) struct InitialVoters {
     pub version: u32,
 }
 
-impl Api {
+impl Service {
     /// Handles `POST /v1/cluster/init`.
     #[boxed]
     pub async fn init(&self, caller: &Caller, request: InitRequest) -> ApiResult<Accepted> {
@@ -49,13 +49,13 @@ impl Api {
         if self.log().is_empty() {
             self.ensure_peers_are_uninitialized().await?;
         }
-        let gathered = self.gather_voters(&node_addresses(&config)).await?;
-        let version = gathered.version;
+        let initial = self.gather_voters(&node_addresses(&config)).await?;
+        let version = initial.version;
         if version < config.min_cluster_version() {
             let why = "a node runs an older program that cannot replicate symbols or application scopes; upgrade it first";
             return Err(ApiError::conflict(why));
         }
-        self.start_raft(&gathered).await?;
+        self.start_raft(&initial).await?;
         let initialize = Command::Initialize(Initialize { cluster, version });
         let accepted = if initialize.min_cluster_version() <= version {
             self.submit_after_first_election(caller, initialize).await?
@@ -82,9 +82,9 @@ impl Api {
     }
 
     /// Starts Raft with these voters, unless an earlier attempt already did.
-    pub(super) async fn start_raft(&self, gathered: &InitialVoters) -> ApiResult<()> {
-        if !gathered.started {
-            self.log().initialize(gathered.voters.clone()).await?;
+    pub(super) async fn start_raft(&self, initial: &InitialVoters) -> ApiResult<()> {
+        if !initial.started {
+            self.log().initialize(initial.voters.clone()).await?;
         }
         Ok(())
     }
@@ -127,12 +127,12 @@ impl Api {
         &self,
         addresses: &[NodeAddress],
     ) -> ApiResult<InitialVoters> {
-        let mut gathered = InitialVoters {
+        let mut initial = InitialVoters {
             voters: BTreeMap::new(),
             started: !self.log().is_empty(),
             version: Versions::OWN.max,
         };
-        let asking = async {
+        let gathering = async {
             for address in addresses {
                 let hello = self.wait_for_hello(address.node).await;
                 if let Some(cluster) = hello.cluster {
@@ -144,18 +144,18 @@ impl Api {
                         address.region, hello.node, hello.region, address.node
                     )));
                 }
-                gathered.started |= !hello.empty;
-                gathered.version = gathered.version.min(hello.versions.max);
-                gathered.voters.insert(address.node, member(address, &hello));
+                initial.started |= !hello.empty;
+                initial.version = initial.version.min(hello.versions.max);
+                initial.voters.insert(address.node, member(address, &hello));
             }
             Ok::<(), ApiError>(())
         };
-        if let Ok(result) = tokio::time::timeout(INIT_TIMEOUT, asking).await {
-            return result.map(|()| gathered);
+        if let Ok(result) = tokio::time::timeout(INIT_TIMEOUT, gathering).await {
+            return result.map(|()| initial);
         }
         let missing: Vec<String> = addresses
             .iter()
-            .filter(|address| !gathered.voters.contains_key(&address.node))
+            .filter(|address| !initial.voters.contains_key(&address.node))
             .map(|address| format!("node {} in {}", address.node, address.region))
             .collect();
         Err(ApiError::not_ready(format!(

@@ -5,10 +5,10 @@
 //!
 //! Invariants:
 //!  1. A voter is not removed if the remaining voters could not form a quorum.
-//!  2. Raft's membership changes only if the state machine would accept the change ([`Api::change_members`]).
+//!  2. Raft's membership changes only if the state machine would accept the change ([`Service::change_members`]).
 
 use super::init::{POLL_INTERVAL, member};
-use super::{Api, resolve_region};
+use super::{Service, resolve_region};
 use crate::caller::Caller;
 use crate::log::Member;
 use crate::peer_rpc::Hello;
@@ -24,7 +24,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long to wait for a new member's first response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-impl Api {
+impl Service {
     /// Handles `POST /v1/cluster/members`. Leader only.
     pub async fn add_member(
         &self,

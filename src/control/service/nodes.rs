@@ -1,6 +1,6 @@
 //! Operations that collect each node's status and compare the nodes' state hashes.
 
-use super::Api;
+use super::Service;
 use crate::log::CallError;
 use crate::peer_rpc::{self, ForwardError, PeerReply, PeerRequest};
 use crate::problem::{ApiError, ApiResult};
@@ -26,30 +26,30 @@ pub(super) enum PeerQueryError {
     NoCertificates,
 }
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/cluster/node`: returns this node's status. Needs no quorum.
     pub fn node_status(&self) -> NodeStatus {
-        let (log, parts) = (self.log(), self.deps());
-        let extent = log.positions();
+        let (log, deps) = (self.log(), self.deps());
+        let positions = log.positions();
         NodeStatus {
             node: log.node(),
-            region: parts.region.clone(),
+            region: deps.region.clone(),
             program: env!("CARGO_PKG_VERSION").to_owned(),
             versions: Versions::OWN,
             disk: log.disk().map(|disk| format!("{disk:016x}")),
             cluster: self.cluster_id(),
             empty: log.is_empty(),
             leads: log.leadership().borrow().may_propose,
-            term: extent.term,
-            applied: extent.applied,
-            committed: extent.committed,
-            last: extent.last.1,
-            last_term: extent.last.0,
+            term: positions.term,
+            applied: positions.applied,
+            committed: positions.committed,
+            last: positions.last.1,
+            last_term: positions.last.0,
             quorum_lost: log.quorum_lost_for(),
             no_space: log.no_space(),
             condition: log.conditions().remove(&log.node()),
             unusable_drivers: self.unusable_drivers(),
-            wall: parts.platform.clock.wall(),
+            wall: deps.platform.clock.wall(),
         }
     }
 

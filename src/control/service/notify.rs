@@ -1,6 +1,6 @@
 //! Operations that show the status of notifications and send test notifications.
 
-use super::{Api, ReadQuery};
+use super::{Service, ReadQuery};
 use crate::authz::check_global_role;
 use crate::caller::Caller;
 use crate::drivers::redacted_destination;
@@ -22,10 +22,10 @@ use futures_util::future::join_all;
 /// Number of recent delivery receipts in a response.
 const RECEIPTS_SHOWN: usize = 100;
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/notify`.
     pub async fn notify(&self, query: ReadQuery) -> ApiResult<NotifyStatus> {
-        let seen = self.read_context(query).await?;
+        let context = self.read_context(query).await?;
         self.read_machine(|machine, index| {
             let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
             let notify = &cluster.config.notify;
@@ -43,7 +43,7 @@ impl Api {
             let drivers = drivers.collect();
             receipts.truncate(RECEIPTS_SHOWN);
             Ok(NotifyStatus {
-                at: views::read_at(machine, index, &seen),
+                at: views::read_at(machine, index, &context),
                 drivers,
                 ladder: notify.ladder.clone(),
                 due: due(machine),

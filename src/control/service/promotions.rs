@@ -1,6 +1,6 @@
 //! Operations that request, approve, deny and cancel promotions, and that pause scopes.
 
-use super::{Api, ReadQuery, resolve_region, resolve_scope};
+use super::{Service, ReadQuery, resolve_region, resolve_scope};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use crate::views;
@@ -27,11 +27,11 @@ const REASON_BYTES_MAX: usize = 500;
 
 /// A promotion request with its scope and region names resolved.
 struct ResolvedRequest {
-    ask: MoveRequest,
+    target: MoveRequest,
     from: Option<RegionName>,
 }
 
-impl Api {
+impl Service {
     /// Handles `POST /v1/promotions` with `dry_run`, which is the default. Changes nothing.
     pub async fn promotion_dry_run(
         &self,
@@ -41,14 +41,14 @@ impl Api {
     ) -> ApiResult<DryRun> {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
-            let asked = resolve_request(machine, caller, request)?;
-            let decision = decide(machine, &asked.ask)?;
+            let resolved = resolve_request(machine, caller, request)?;
+            let decision = decide(machine, &resolved.target)?;
             let plan = request.plan.as_deref();
             let plan =
                 plan.map(|named| check_plan_hash(named, decision.plan.hash())).transpose()?;
             // Only the real request needs a reason.
             let reason = request.reason.clone().or_else(|| Some("a dry run".to_owned()));
-            let command = command(asked, request.at, reason, plan)?;
+            let command = command(resolved, request.at, reason, plan)?;
             let refusal = dry_run::try_command(machine, &caller.actor, command).err();
             Ok(views::dry_run(machine, decision, refusal))
         })
@@ -65,10 +65,10 @@ impl Api {
         // Resolve the request's names against up-to-date state.
         self.prepare_read(ReadQuery::default()).await?;
         let command = self.read_machine(|machine, _| {
-            let asked = resolve_request(machine, caller, request)?;
-            let check = |named| check_plan_hash(named, decide(machine, &asked.ask)?.plan.hash());
+            let resolved = resolve_request(machine, caller, request)?;
+            let check = |named| check_plan_hash(named, decide(machine, &resolved.target)?.plan.hash());
             let plan = request.plan.as_deref().map(check).transpose()?;
-            command(asked, request.at, request.reason.clone(), plan)
+            command(resolved, request.at, request.reason.clone(), plan)
         })?;
         self.submit(caller, key, command).await
     }
@@ -107,12 +107,12 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-        word: ReasonRequest,
+        request: ReasonRequest,
     ) -> ApiResult<Accepted> {
         self.require_leader()?;
-        check_reason_length(word.reason.as_deref())?;
+        check_reason_length(request.reason.as_deref())?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
-        let command = Command::Approve(Approve { promotion, reason: word.reason, certificate });
+        let command = Command::Approve(Approve { promotion, reason: request.reason, certificate });
         self.submit(caller, key, command).await
     }
 
@@ -122,10 +122,10 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-        word: ReasonRequest,
+        request: ReasonRequest,
     ) -> ApiResult<Accepted> {
         let reason =
-            self.require_reason(word, &format!("a break-glass approval of {promotion}"))?;
+            self.require_reason(request, &format!("a break-glass approval of {promotion}"))?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let command = Command::BreakGlass(BreakGlass { promotion, reason, certificate });
         self.submit(caller, key, command).await
@@ -137,18 +137,18 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-        word: ReasonRequest,
+        request: ReasonRequest,
     ) -> ApiResult<Accepted> {
-        let reason = self.require_reason(word, &format!("reviewing {promotion}"))?;
+        let reason = self.require_reason(request, &format!("reviewing {promotion}"))?;
         let command = Command::ReviewGlass(ReviewGlass { promotion, reason });
         self.submit(caller, key, command).await
     }
 
     /// Returns the request's reason. Fails if it is blank or too long, or if this node is not the leader.
-    pub(super) fn require_reason(&self, word: ReasonRequest, what: &str) -> ApiResult<String> {
+    pub(super) fn require_reason(&self, request: ReasonRequest, action: &str) -> ApiResult<String> {
         self.require_leader()?;
-        let reason = word.reason.unwrap_or_default();
-        check_required_reason(&reason, what)?;
+        let reason = request.reason.unwrap_or_default();
+        check_required_reason(&reason, action)?;
         Ok(reason)
     }
 
@@ -158,9 +158,9 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-        word: ReasonRequest,
+        request: ReasonRequest,
     ) -> ApiResult<Accepted> {
-        let reason = self.require_reason(word, &format!("denying {promotion}"))?;
+        let reason = self.require_reason(request, &format!("denying {promotion}"))?;
         self.submit(caller, key, Command::Deny(Deny { promotion, reason })).await
     }
 
@@ -209,23 +209,23 @@ impl Api {
 
 /// Builds the command for a dry run or a real request. With `at`, it proposes a scheduled switchover.
 fn command(
-    ResolvedRequest { ask, from }: ResolvedRequest,
+    ResolvedRequest { target, from }: ResolvedRequest,
     at: Option<WallTime>,
     reason: Option<String>,
     plan: Option<Hash>,
 ) -> ApiResult<Command> {
     let Some(at) = at else {
-        let MoveRequest { kind, scope, to, .. } = ask;
+        let MoveRequest { kind, scope, to, .. } = target;
         let request = RequestPromotion { kind, scope, from, to, reason, plan };
         return Ok(Command::RequestPromotion(request));
     };
-    if ask.kind != Kind::Switchover {
+    if target.kind != Kind::Switchover {
         return Err(ApiError::bad_request(format!(
             "only a switchover can be scheduled, and this is {}",
-            ask.kind
+            target.kind
         )));
     }
-    let change = Change::Switchover { scope: ask.scope, to: ask.to, at };
+    let change = Change::Switchover { scope: target.scope, to: target.to, at };
     Ok(Command::ProposeRules(ProposeRules { change, reason }))
 }
 
@@ -239,7 +239,7 @@ fn resolve_request(
     let from = request.from.as_deref().map(|from| resolve_region(machine, from)).transpose()?;
     let kind = request.kind.unwrap_or_else(|| applicable_kind(machine, &scope, &to));
     let by = caller.operator().cloned().into();
-    Ok(ResolvedRequest { ask: MoveRequest { kind, scope, to, by, promotion: None }, from })
+    Ok(ResolvedRequest { target: MoveRequest { kind, scope, to, by, promotion: None }, from })
 }
 
 /// Checks that `named` is the current plan's hash or a prefix of it, and returns the full hash.
@@ -257,10 +257,10 @@ fn check_plan_hash(named: &str, current: Hash) -> ApiResult<Hash> {
 }
 
 /// Rejects a blank or overlong reason for the action `what`.
-pub(super) fn check_required_reason(reason: &str, what: &str) -> ApiResult<()> {
+pub(super) fn check_required_reason(reason: &str, action: &str) -> ApiResult<()> {
     check_reason_length(Some(reason))?;
     if reason.trim().is_empty() {
-        return Err(Refusal::ReasonMissing { what: what.to_owned() }.into());
+        return Err(Refusal::ReasonMissing { action: action.to_owned() }.into());
     }
     Ok(())
 }

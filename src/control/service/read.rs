@@ -1,6 +1,6 @@
 //! Read operations. They are linearizable unless the client requests weaker consistency.
 
-use super::{Api, resolve_region, resolve_scope};
+use super::{Service, resolve_region, resolve_scope};
 use crate::caller::Caller;
 use crate::log::{ReadInfo, wait_applied};
 use crate::problem::{ApiError, ApiResult};
@@ -43,7 +43,7 @@ pub(crate) struct StatusInputs {
 
 const WAIT_INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Api {
+impl Service {
     /// Waits until the local state machine satisfies the query's consistency and `wait_index`.
     #[boxed]
     pub(crate) async fn prepare_read(&self, query: ReadQuery) -> ApiResult<ReadInfo> {
@@ -77,11 +77,11 @@ impl Api {
     /// Like [`Self::prepare_read`], but also returns the metadata that the response reports about the read.
     pub(crate) async fn read_context(&self, query: ReadQuery) -> ApiResult<ReadContext> {
         let info = self.prepare_read(query).await?;
-        let parts = self.deps();
+        let deps = self.deps();
         Ok(ReadContext {
             info,
             voters: self.log().voters(),
-            via: parts.region.clone(),
+            via: deps.region.clone(),
             wall: self.cluster_time(),
             consistency: query.consistency,
             quorum_lost: self.log().quorum_lost_for(),
@@ -96,13 +96,13 @@ impl Api {
 
     /// Handles `GET /v1/status`.
     pub async fn status(&self, caller: &Caller, query: ReadQuery) -> ApiResult<Status> {
-        let seen = self.read_context(query).await?;
+        let context = self.read_context(query).await?;
         let (drift, local) = (self.config_drift(), self.local_view());
         Ok(self.read_machine(|machine, index| {
             let mut status =
-                views::status(machine, index, &seen, caller, &self.state.candidate_cache, &local);
+                views::status(machine, index, &context, caller, &self.state.candidate_cache, &local);
             status.todo.extend(drift.into_iter().map(|line| format!("config drift: {line}")));
-            status.expiring = self.state.expiries.warnings(seen.wall);
+            status.expiring = self.state.expiries.warnings(context.wall);
             let renew = |line| format!("{line}: run `cryptorun pki renew` and install the bundles");
             status.todo.extend(status.expiring.iter().map(renew));
             status
@@ -182,13 +182,13 @@ impl Api {
         target: &str,
         query: ReadQuery,
     ) -> ApiResult<Explanation> {
-        let seen = self.read_context(query).await?;
+        let context = self.read_context(query).await?;
         self.read_machine(|machine, index| {
             let scope = resolve_scope(machine, tier, group)?;
             let to = resolve_region(machine, target)?;
             let explained = explain(machine, &scope, &to, caller.operator().cloned())?;
             Ok(Explanation {
-                at: views::read_at(machine, index, &seen),
+                at: views::read_at(machine, index, &context),
                 decision: explained.decision,
                 waiting: explained.waiting,
                 command: explained.command,

@@ -1,7 +1,7 @@
 //! Requests or approves the failover of all scopes of a region in one call.
 
 use super::promotions::check_required_reason;
-use super::{Api, ReadQuery, resolve_region};
+use super::{Service, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::problem::{ApiResult};
 use cryptorun_core::controller::dry_run;
@@ -13,7 +13,7 @@ use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Accepted, RegionFailover, RegionFailoverRequest};
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/regions/{region}/failover`.
     pub async fn region_failover(
         &self,

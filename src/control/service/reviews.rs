@@ -1,7 +1,7 @@
 //! Operations that review and merge the writes that diverged during a failover.
 
 use super::promotions::check_reason_length;
-use super::{Api, ReadQuery};
+use super::{Service, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::{ApiResult};
 use cryptorun_core::model::command::{ClaimReview, Command, DecideReview, Reconcile};
@@ -9,7 +9,7 @@ use cryptorun_core::model::reconcile::Reconciliation;
 use cryptorun_core::model::record::Review;
 use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/reviews`: lists reviews, newest first.
     pub async fn reviews(&self, query: ReadQuery) -> ApiResult<Vec<Review>> {
         self.prepare_read(query).await?;

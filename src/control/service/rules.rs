@@ -1,7 +1,7 @@
 //! Operations that read the configuration and that request, approve, deny and cancel rule changes.
 
 use super::promotions::check_reason_length;
-use super::{Api, ReadQuery, resolve_region};
+use super::{Service, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use crate::settings::check_cluster;
@@ -19,7 +19,7 @@ use cryptorun_core::wire::{
     Accepted, PreferenceRequest, ReasonRequest, RuleAsked, RuleRequest, RuleStatus,
 };
 
-impl Api {
+impl Service {
     /// Handles `GET /v1/config`: returns the replicated configuration with its secrets redacted.
     pub async fn config(&self, query: ReadQuery) -> ApiResult<ClusterConfig> {
         self.prepare_read(query).await?;
@@ -37,9 +37,9 @@ impl Api {
     ) -> ApiResult<Vec<Edit>> {
         self.read_machine(|machine, _| {
             let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
-            let changes_it =
+            let is_admin =
                 caller.person(machine).is_some_and(|it| it.has_global_role(Role::Admin));
-            let known = if changes_it { config.clone() } else { config.redacted() };
+            let known = if is_admin { config.clone() } else { config.redacted() };
             let edits = known.edits_to(&wanted.clone().comparable_to(&known));
             let edits = edits.map_err(|fixed| ApiError::bad_request(fixed.join("; ")))?;
             Ok(edits.iter().map(Edit::redacted).collect())

@@ -1,6 +1,6 @@
 //! The sessions of workers and applications: open, renew, release and directives.
 
-use super::{Api, ReadQuery};
+use super::{Service, ReadQuery};
 use crate::caller::Caller;
 use crate::log::{read_machine, wait_applied};
 use crate::problem::{ApiError, ApiResult};
@@ -44,7 +44,7 @@ pub struct KnownVersions {
     pub users_version: Option<u64>,
 }
 
-impl Api {
+impl Service {
     /// Handles `POST /v1/sessions`.
     pub async fn open_session(
         &self,

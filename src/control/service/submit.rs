@@ -1,6 +1,6 @@
 //! Proposes commands to the log, directly on the leader and by forwarding on a follower.
 
-use super::Api;
+use super::Service;
 use crate::authz::{authorize, is_forwardable};
 use crate::caller::Caller;
 use crate::log::{Committed, Proposal, ProposeError};
@@ -23,7 +23,7 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const KEY_BYTES_MAX: usize = 128;
 
 
-impl Api {
+impl Service {
     /// Authorizes and proposes a command, and waits for its outcome. A refusal is returned as an error.
     #[boxed]
     pub(crate) async fn submit(

@@ -48,7 +48,7 @@ pub fn cluster_of(
     file: Reader,
     sources: Option<&DataSources>,
 ) -> Result<ClusterConfig, SettingsProblems> {
-    match config_show::is_printed(&file) {
+    match config_show::is_config_show_output(&file) {
         true => config_show::read(&file),
         false => file.build(|r| cluster(r, sources)),
     }
@@ -192,7 +192,7 @@ fn people(
             for key in ["tier", "region"] {
                 grant.reject_empty(key, "the role would apply everywhere");
             }
-            let region = region_field(&grant, "region").optional().map(|name| named(regions, name));
+            let region = region_field(&grant, "region").optional().map(|name| resolve_region_name(regions, name));
             if let Some(region) = &region
                 && !regions.contains_key(region)
             {
@@ -243,7 +243,7 @@ fn scopes(
         let id = match name.parse::<ScopeId>() {
             // A hot scope is named after its region.
             Ok(id) if id.tier == Tier::Hot => {
-                let region = named(regions, id.group.as_str().into());
+                let region = resolve_region_name(regions, id.group.as_str().into());
                 home = regions.contains_key(&region).then(|| region.clone());
                 Some(home.as_ref().map_or(id, |home| ScopeId::new(Tier::Hot, home.as_str())))
             }
@@ -253,15 +253,15 @@ fn scopes(
                 None
             }
         };
-        let named = |name: RegionName| named(regions, name);
+        let resolve_region_name = |name: RegionName| resolve_region_name(regions, name);
         let primary = region_field(&entry, "primary");
         let primary = match home {
             Some(home) => primary.optional().or(Some(home)),
             None => primary.required(),
         };
-        let primary = primary.map(named);
+        let primary = primary.map(resolve_region_name);
         let members: Vec<RegionName> = match entry.has("members") {
-            true => entry.strings("members").into_iter().map(|name| named(name.into())).collect(),
+            true => entry.strings("members").into_iter().map(|name| resolve_region_name(name.into())).collect(),
             false => regions.keys().cloned().collect(),
         };
         let tier = id.as_ref().map(|id| id.tier);
@@ -288,7 +288,7 @@ fn scopes(
         });
         let partition_writes = writes.default(PartitionWrites::Stop);
         entry.reject_empty("residency", "its data could go anywhere");
-        let residency = region_field(&entry, "residency").optional().map(named);
+        let residency = region_field(&entry, "residency").optional().map(resolve_region_name);
         let on_silence = on_silence(&entry, people);
         let listing = read_listing(&entry, tier);
         let services = services(&entry, tier);
@@ -380,7 +380,7 @@ fn services(scope: &Reader, tier: Option<Tier>) -> Option<BTreeSet<String>> {
 }
 
 /// Resolves a region's name or alias, ignoring case. Returns an unknown or ambiguous name unchanged.
-fn named(regions: &BTreeMap<RegionName, RegionConfig>, typed: RegionName) -> RegionName {
+fn resolve_region_name(regions: &BTreeMap<RegionName, RegionConfig>, typed: RegionName) -> RegionName {
     let is = |name: &str| name.eq_ignore_ascii_case(typed.as_str());
     let mut found = regions
         .iter()

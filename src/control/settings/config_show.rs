@@ -12,7 +12,7 @@ use serde_yaml_ng::Value;
 /// Keys that only the output of `config show` has.
 const KEYS: [&str; 2] = ["name", "timing"];
 
-pub(super) fn is_printed(file: &Reader) -> bool {
+pub(super) fn is_config_show_output(file: &Reader) -> bool {
     KEYS.iter().all(|key| file.raw().is_some_and(|value| value.get(key).is_some()))
 }
 

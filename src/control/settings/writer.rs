@@ -149,8 +149,8 @@ fn driver(driver: &Driver) -> String {
     };
     let key = if driver.way.keeps_alerts() { "key_file" } else { "bearer_file" };
     let bearer = driver.bearer_file.as_ref().map(|file| format!(", {key}: {}", quoted(file)));
-    let refuses = if driver.may_refuse { ", may_refuse: true" } else { "" };
-    format!("{{ {}: {way}{}{refuses} }}", driver.way.as_str(), bearer.unwrap_or_default())
+    let may_refuse = if driver.may_refuse { ", may_refuse: true" } else { "" };
+    format!("{{ {}: {way}{}{may_refuse} }}", driver.way.as_str(), bearer.unwrap_or_default())
 }
 
 fn notify(text: &mut String, notify: &Notify) {

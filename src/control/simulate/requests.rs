@@ -28,7 +28,7 @@ impl<'w> RequestTracker<'w> {
 
     pub fn observe(&mut self, at: WallTime, machine: &Machine) {
         match self.alternative_config {
-            Some(rules) => self.track(at, &with_config(machine, self.scope, rules)),
+            Some(config) => self.track(at, &with_config(machine, self.scope, config)),
             None => self.track(at, machine),
         }
     }
@@ -78,14 +78,14 @@ fn ask(at: WallTime, machine: &Machine, scope: &Scope, wanted: SuggestedMove) ->
 }
 
 /// Returns a copy of the state machine with the limits and the scope's policy taken from `rules`.
-fn with_config(machine: &Machine, id: &ScopeId, rules: &ClusterConfig) -> Machine {
+fn with_config(machine: &Machine, id: &ScopeId, config: &ClusterConfig) -> Machine {
     let mut other = machine.clone_without_history();
     if let Some(cluster) = machine.cluster() {
         let mut cluster = cluster.clone();
-        cluster.config.limits = rules.limits;
+        cluster.config.limits = config.limits;
         other.load(Record::Cluster(cluster));
     }
-    if let (Some(scope), Some(policy)) = (machine.scopes().get(id), rules.scopes.get(id)) {
+    if let (Some(scope), Some(policy)) = (machine.scopes().get(id), config.scopes.get(id)) {
         let scope = Scope { policy: policy.clone(), mode: policy.mode, ..scope.clone() };
         other.load(Record::Scope(scope));
     }

@@ -38,7 +38,7 @@ async fn world() -> World {
     world.log.initialize(Default::default()).await.unwrap();
     let cluster = Found { id: ClusterId(1), config };
     let init = Command::Initialize(Initialize { cluster, version: CLUSTER_VERSION });
-    world.api.propose(Actor::Node(1), None, init).await.unwrap().answer.unwrap();
+    world.service.propose(Actor::Node(1), None, init).await.unwrap().answer.unwrap();
     world
 }
 
@@ -50,7 +50,7 @@ async fn open(
 ) -> ApiResult<SessionOpened> {
     let (boot, scope) = (format!("{boot:016x}"), Some(scope.parse().unwrap()));
     let request = OpenSessionRequest { boot, addresses: Default::default(), scope };
-    world.api.open_session(who, request).await
+    world.service.open_session(who, request).await
 }
 
 async fn renew(
@@ -63,8 +63,8 @@ async fn renew(
 }
 
 async fn run_controller(world: &World) {
-    for command in world.api.read_machine(|machine, _| advance(machine)) {
-        world.api.propose(Actor::Controller, None, command).await.unwrap().answer.unwrap();
+    for command in world.service.read_machine(|machine, _| advance(machine)) {
+        world.service.propose(Actor::Controller, None, command).await.unwrap().answer.unwrap();
     }
 }
 
@@ -85,7 +85,7 @@ async fn holder(world: &World) -> SessionKey {
 #[tokio::test(start_paused = true)]
 async fn session_without_a_grant_is_rejected_before_the_log() {
     let world = world().await;
-    let index = || world.api.read_machine(|_, index| index);
+    let index = || world.service.read_machine(|_, index| index);
     let before = index();
     for (who, scope, kind) in [
         (service("scanner", EAST), "app/other", "no_scope"),
@@ -107,7 +107,7 @@ async fn an_application_sees_and_affects_only_its_own_scope() {
     let opened = open(&world, &east, "app/scanner", 2).await.unwrap();
     assert_eq!(opened.directives.iter().map(|it| &it.scope).collect::<Vec<_>>(), [&scanner()]);
     assert_eq!((opened.people, opened.assignment), (None, None));
-    assert_eq!(world.api.sessions( ReadQuery::default()).await.unwrap(), []);
+    assert_eq!(world.service.sessions( ReadQuery::default()).await.unwrap(), []);
     for path in ["/v1/status", "/v1/config", "/v1/audit", "/v1/sessions"] {
         assert_eq!(world.send(&east, "GET", path, "").await.status(), 403, "{path}");
     }
@@ -129,14 +129,14 @@ async fn a_failing_program_shows_in_status_and_its_data_is_not_tracked() {
     report.set_program_failure("the program exited with code 3", false);
     let report = WorkerReport::of_application(scanner(), report);
     renew(&world, &service("scanner", EAST), (&session, 3), report).await.unwrap();
-    let status = world.api.status(&person("ana"), ReadQuery::default()).await.unwrap();
+    let status = world.service.status(&person("ana"), ReadQuery::default()).await.unwrap();
     let line =
         "app/scanner in us-east-1: the program exited with code 3; read the program's log there";
     assert!(status.todo.iter().any(|it| it == line), "{:#?}", status.todo);
     assert_eq!(status.diagnoses, [], "one crash causes no move and no page");
     let scope = (scanner().tier, "scanner");
     let explained =
-        world.api.explain(&person("ana"), scope, WEST, ReadQuery::default()).await.unwrap();
+        world.service.explain(&person("ana"), scope, WEST, ReadQuery::default()).await.unwrap();
     let untracked = explained.decision.predicates.iter().filter(|it| it.value == "not tracked");
     assert_eq!(untracked.map(|it| it.name.as_str()).collect::<Vec<_>>(), ["behind", "age"]);
 }

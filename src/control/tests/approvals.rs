@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 
 /// Starts a healthy cluster that audits access denials.
 async fn healthy_cluster() -> Scenario {
-    let mut story = Scenario::start().await;
-    tokio::spawn(access_denials::run(story.world.api.clone()));
-    story.advance(10).await;
-    story
+    let mut scenario = Scenario::start().await;
+    tokio::spawn(access_denials::run(scenario.world.service.clone()));
+    scenario.advance(10).await;
+    scenario
 }
 
 impl Scenario {
@@ -43,10 +43,10 @@ impl Scenario {
         let path = format!("/v1/promotions/{id}/approve");
         let (status, problem) = self.world.post::<Problem>(user, &path, r#"{"reason":"go"}"#).await;
         tokio::time::sleep(Duration::from_millis(10)).await; // Let the denial reach the audit log.
-        let told = self.audited_refusals();
-        assert_eq!(told.len(), before + 1, "{user} {id}: {problem:?}");
+        let refusals = self.audited_refusals();
+        assert_eq!(refusals.len(), before + 1, "{user} {id}: {problem:?}");
         let kind = problem.name().to_owned();
-        let entry = told.into_iter().last().unwrap();
+        let entry = refusals.into_iter().last().unwrap();
         assert_eq!((&entry.actor, &entry.subject), (&person(user).actor, &id.to_string()));
         // Two responses are reworded for users, but the audit entry's text is a stable format.
         let text = match kind.as_str() {
@@ -73,85 +73,85 @@ impl Scenario {
 
 #[tokio::test(start_paused = true)]
 async fn one_identity_counts_once() {
-    let story = healthy_cluster().await;
-    let id = story.request_switchover(WEST).await;
-    let (status, kind, _) = story.approve_expecting_refusal("ana", id).await;
-    assert_eq!((status, kind.as_str(), story.approvals(id)), (409, "same_person", 1));
+    let scenario = healthy_cluster().await;
+    let id = scenario.request_switchover(WEST).await;
+    let (status, kind, _) = scenario.approve_expecting_refusal("ana", id).await;
+    assert_eq!((status, kind.as_str(), scenario.approvals(id)), (409, "same_person", 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn approval_of_cancelled_or_expired_promotion_is_refused() {
-    let mut story = healthy_cluster().await;
-    let first = story.request_switchover(WEST).await;
+    let mut scenario = healthy_cluster().await;
+    let first = scenario.request_switchover(WEST).await;
     let path = format!("/v1/promotions/{first}/cancel");
-    assert_eq!(story.world.send(&person("ana"), "POST", &path, "").await.status(), 200);
+    assert_eq!(scenario.world.send(&person("ana"), "POST", &path, "").await.status(), 200);
     // The first promotion was cancelled, so it can no longer be approved.
-    let (status, kind, _) = story.approve_expecting_refusal("ben", first).await;
-    assert_eq!((status, kind.as_str(), story.approvals(first)), (409, "ended", 1));
+    let (status, kind, _) = scenario.approve_expecting_refusal("ben", first).await;
+    assert_eq!((status, kind.as_str(), scenario.approvals(first)), (409, "ended", 1));
     // This approval arrives after the request has expired, 30 minutes later.
-    let second = story.request_switchover(WEST).await;
-    assert_eq!(story.approvals(second), 1, "nothing of the first is carried over");
-    story.advance(31 * 60).await;
-    let (status, kind, entry) = story.approve_expecting_refusal("ben", second).await;
-    assert_eq!((status, kind.as_str(), story.approvals(second)), (409, "ended", 1));
+    let second = scenario.request_switchover(WEST).await;
+    assert_eq!(scenario.approvals(second), 1, "nothing of the first is carried over");
+    scenario.advance(31 * 60).await;
+    let (status, kind, entry) = scenario.approve_expecting_refusal("ben", second).await;
+    assert_eq!((status, kind.as_str(), scenario.approvals(second)), (409, "ended", 1));
     assert!(entry.detail.contains("expired"), "{entry:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn approval_outside_the_users_role_is_refused() {
-    let story = healthy_cluster().await;
-    let id = story.request_switchover("eu-west-1").await;
+    let scenario = healthy_cluster().await;
+    let id = scenario.request_switchover("eu-west-1").await;
     // The user oncall may approve only warm moves to us-west-2.
-    let (status, kind, _) = story.approve_expecting_refusal("oncall", id).await;
-    assert_eq!((status, kind.as_str(), story.approvals(id)), (403, "not_allowed", 1));
-    let (status, kind, _) = story.approve_expecting_refusal("stranger", id).await;
-    assert_eq!((status, kind.as_str(), story.approvals(id)), (403, "not_allowed", 1));
+    let (status, kind, _) = scenario.approve_expecting_refusal("oncall", id).await;
+    assert_eq!((status, kind.as_str(), scenario.approvals(id)), (403, "not_allowed", 1));
+    let (status, kind, _) = scenario.approve_expecting_refusal("stranger", id).await;
+    assert_eq!((status, kind.as_str(), scenario.approvals(id)), (403, "not_allowed", 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn approval_of_superseded_promotion_is_refused() {
-    let mut story = healthy_cluster().await;
-    let id = story.request_switchover(WEST).await;
+    let mut scenario = healthy_cluster().await;
+    let id = scenario.request_switchover(WEST).await;
     // The holder's region fails in the meantime, and a failover supersedes the switchover.
-    story.lose_region(EAST, 75).await;
-    story.approve_as_two_users(PromotionId(2)).await;
-    story.advance(60).await;
-    assert!(story.holder().is_some_and(|holder| holder != EAST));
-    let (status, kind, entry) = story.approve_expecting_refusal("ben", id).await;
-    assert_eq!((status, kind.as_str(), story.approvals(id)), (409, "ended", 1), "{entry:?}");
+    scenario.lose_region(EAST, 75).await;
+    scenario.approve_as_two_users(PromotionId(2)).await;
+    scenario.advance(60).await;
+    assert!(scenario.holder().is_some_and(|holder| holder != EAST));
+    let (status, kind, entry) = scenario.approve_expecting_refusal("ben", id).await;
+    assert_eq!((status, kind.as_str(), scenario.approvals(id)), (409, "ended", 1), "{entry:?}");
     assert!(entry.detail.contains("is over: superseded"), "{entry:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn blocked_approval_names_the_failing_condition() {
-    let mut story = healthy_cluster().await;
-    let id = story.request_switchover(WEST).await;
-    story.lose_region(WEST, 30).await;
-    let (status, kind, entry) = story.approve_expecting_refusal("ben", id).await;
-    assert_eq!((status, kind.as_str(), story.approvals(id)), (409, "predicates", 1));
+    let mut scenario = healthy_cluster().await;
+    let id = scenario.request_switchover(WEST).await;
+    scenario.lose_region(WEST, 30).await;
+    let (status, kind, entry) = scenario.approve_expecting_refusal("ben", id).await;
+    assert_eq!((status, kind.as_str(), scenario.approvals(id)), (409, "predicates", 1));
     assert!(entry.detail.contains("candidate is no live worker"), "{entry:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn continued_reports_of_a_lost_primary_void_no_request() {
-    let mut story = healthy_cluster().await;
-    story.silent = Some(EAST);
+    let mut scenario = healthy_cluster().await;
+    scenario.silent = Some(EAST);
     let mut asked = None;
     for _ in 0..29 * 60 {
-        story.advance(1).await;
-        let machine = story.world.log.machine().0;
+        scenario.advance(1).await;
+        let machine = scenario.world.log.machine().0;
         asked = asked.or_else(|| machine.promotions().keys().next().copied());
     }
     let id = asked.expect("the controller requests a failover");
-    story.approve_as_two_users(id).await;
-    assert_eq!((story.approvals(id), story.audited_refusals().len()), (2, 0));
+    scenario.approve_as_two_users(id).await;
+    assert_eq!((scenario.approvals(id), scenario.audited_refusals().len()), (2, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn rejected_certificate_is_audited() {
-    let story = healthy_cluster().await;
+    let scenario = healthy_cluster().await;
     let (sender, logins) = mpsc::channel(4);
-    tokio::spawn(access_denials::watch_logins(story.world.api.clone(), logins));
+    tokio::spawn(access_denials::watch_logins(scenario.world.service.clone(), logins));
     let login = DeniedLogin {
         reason: Reason::Revoked,
         id: Some((*person("ben").spiffe).clone()),
@@ -162,8 +162,8 @@ async fn rejected_certificate_is_audited() {
         sender.send(login.clone()).await.unwrap();
     }
     tokio::time::sleep(Duration::from_millis(10)).await;
-    let told = story.audited_refusals();
-    let [entry] = &told[..] else { panic!("once a minute: {told:?}") };
+    let refusals = scenario.audited_refusals();
+    let [entry] = &refusals[..] else { panic!("once a minute: {refusals:?}") };
     assert_eq!((&entry.actor, entry.subject.as_str()), (&Actor::Node(1), "login"));
     let id = person("ben").spiffe;
     assert_eq!(entry.detail, format!("revoked: certificate 0b of {id}: certificate revoked"));

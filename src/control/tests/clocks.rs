@@ -12,41 +12,41 @@ use std::time::Duration;
 
 #[tokio::test(start_paused = true)]
 async fn status_shows_true_ages_through_a_node_with_a_wrong_clock() {
-    let mut story = Scenario::healthy().await;
-    let (now, agreed) = (story.world.clock.wall(), story.world.log.clock());
+    let mut scenario = Scenario::healthy().await;
+    let (now, agreed) = (scenario.world.clock.wall(), scenario.world.log.clock());
     agreed.set_peers(&[2, 3], false);
     [2, 3].into_iter().for_each(|node| agreed.record(node, now, Duration::ZERO));
-    let before = story.status("ana").await;
+    let before = scenario.status("ana").await;
     let holder = &before.scopes.iter().find(|it| it.scope == warm()).unwrap().regions[EAST];
     assert_eq!(holder.level, Level::Ok);
     for wrong in [now + Millis::mins(480), WallTime(now.0 - 28_800_000)] {
-        story.world.clock.set_wall(wrong);
-        let status = story.status("ana").await;
+        scenario.world.clock.set_wall(wrong);
+        let status = scenario.status("ana").await;
         assert_eq!((status.at.wall, &status.scopes), (now, &before.scopes));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn status_reports_withheld_candles_throughout_the_quarantine() {
-    let mut story = Scenario::start().await;
-    let advice = async |story: &Scenario| {
-        let todo = story.status("ana").await.todo;
+    let mut scenario = Scenario::start().await;
+    let advice = async |scenario: &Scenario| {
+        let todo = scenario.status("ana").await.todo;
         todo.into_iter().find(|line| line.starts_with("readers of warm/global get no new candles"))
     };
-    story.advance(10).await;
-    assert_eq!(advice(&story).await, None);
+    scenario.advance(10).await;
+    assert_eq!(advice(&scenario).await, None);
 
-    story.east_ahead_ms = 28_800_000;
-    story.advance(3).await;
-    let line = advice(&story).await.unwrap();
+    scenario.east_ahead_ms = 28_800_000;
+    scenario.advance(3).await;
+    let line = advice(&scenario).await.unwrap();
     assert!(line.contains("run: cryptorun replication "), "{line}");
     let body = format!(r#"{{"to":"{EAST}"}}"#);
-    let (status, problem) = story.world.post::<Problem>("eve", "/v1/cluster/transfer-leader", &body).await;
+    let (status, problem) = scenario.world.post::<Problem>("eve", "/v1/cluster/transfer-leader", &body).await;
     assert!(status == 409 && problem.detail.contains("clock"), "{problem:?}");
 
-    story.east_ahead_ms = 0;
-    story.advance(50).await;
-    assert!(advice(&story).await.is_some(), "the clock is right, and the quarantine lasts");
-    story.advance(15).await;
-    assert_eq!(advice(&story).await, None);
+    scenario.east_ahead_ms = 0;
+    scenario.advance(50).await;
+    assert!(advice(&scenario).await.is_some(), "the clock is right, and the quarantine lasts");
+    scenario.advance(15).await;
+    assert_eq!(advice(&scenario).await, None);
 }

@@ -51,7 +51,7 @@ async fn forwarded_approval_is_rejected_counted_and_audited() {
     assert!(matches!(reply, PeerReply::Failed(ForwardError::Refused { .. })), "{reply:?}");
     assert_eq!(leader.metrics.forwards_refused_total.get(["leader_only"]), 1);
     assert_eq!(leader.log.machine().1, index, "the approval is not in the log");
-    tokio::spawn(access_denials::run(leader.api.clone()));
+    tokio::spawn(access_denials::run(leader.service.clone()));
     tokio::time::sleep(Duration::from_millis(10)).await;
     let machine = leader.log.machine().0;
     let (_, audited) = machine.audit().last_key_value().unwrap();
@@ -123,7 +123,7 @@ async fn forwarded_command_records_the_forwarding_node() {
 #[tokio::test(start_paused = true)]
 async fn pending_renewal_is_resubmitted_when_the_leader_changes() {
     let (leader, follower) = pair().await;
-    let opened = follower.api.open_session(&worker(WEST), sessions::open()).await.unwrap();
+    let opened = follower.service.open_session(&worker(WEST), sessions::open()).await.unwrap();
     catch_up(&leader, &follower);
     let next = World::node(3, "eu-west-1", leader.clock.clone(), 10_000);
     next.log.initialize(BTreeMap::new()).await.unwrap();
@@ -157,7 +157,7 @@ async fn approvals_are_redirected_to_the_leader() {
     follower.log.set_leader(None);
     let reason_request = ReasonRequest { reason: Some("no".into()) };
     let error =
-        follower.api.deny(&person("ana"), None, PromotionId(1), reason_request).await.unwrap_err();
+        follower.service.deny(&person("ana"), None, PromotionId(1), reason_request).await.unwrap_err();
     assert_eq!(error.status(), 503);
 }
 
@@ -167,7 +167,7 @@ async fn outcome_is_unknown_only_if_the_proposal_was_sent() {
     let pause = async |key: &str| {
         let (group, reason) = ("global".into(), "x".into());
         let body = PauseRequest { tier: Tier::Warm, group, reason, for_ms: 1000 };
-        follower.api.pause(&person("ana"), Some(key), body).await
+        follower.service.pause(&person("ana"), Some(key), body).await
     };
     leader.log.lose_quorum(Some(Millis(1)));
     assert_eq!(pause("a").await.unwrap_err().status(), 504);
@@ -201,10 +201,10 @@ async fn late_reports_are_recorded_only_for_the_senders_region() {
     // The leader's own uncommitted report is recorded like any other report.
     let own = Box::new(cut(EAST, 30));
     let line = HistoryLine { at: start + Millis::secs(3), what: LineBody::Report(own) };
-    leader.api.deps().history.append(&line).unwrap();
+    leader.service.deps().history.append(&line).unwrap();
     leader.clock.advance(Duration::from_secs(60));
     let request = simulation(WEST, start, start + Millis::secs(10));
-    let found = leader.api.simulate(&request).await.unwrap();
+    let found = leader.service.simulate(&request).await.unwrap();
     let expected = LateReports {
         region: WEST.into(),
         reports: 2,

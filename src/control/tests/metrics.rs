@@ -22,7 +22,7 @@ const COUNTED_ELSEWHERE: [&str; 6] = [
 #[tokio::test(start_paused = true)]
 async fn counters_used_by_alerts_start_at_zero() {
     let world = World::initialized().await;
-    metrics::export(&world.api, &world.metrics);
+    metrics::export(&world.service, &world.metrics);
     let page = world.metrics.render();
     let tested: Vec<(&str, &str)> = ALERT_TESTS
         .lines()
@@ -45,14 +45,14 @@ async fn counters_used_by_alerts_start_at_zero() {
 
 #[tokio::test(start_paused = true)]
 async fn steps_are_counted_from_the_start_of_the_process() {
-    let mut story = Scenario::start().await;
-    metrics::export(&story.world.api, &story.world.metrics);
-    story.advance(10).await;
-    let begun = story.world.metrics.render();
-    story.lose_region(EAST, 75).await;
-    story.approve_as_two_users(PromotionId(1)).await;
-    story.advance(60).await;
-    let (machine, _) = story.world.log.machine();
+    let mut scenario = Scenario::start().await;
+    metrics::export(&scenario.world.service, &scenario.world.metrics);
+    scenario.advance(10).await;
+    let begun = scenario.world.metrics.render();
+    scenario.lose_region(EAST, 75).await;
+    scenario.approve_as_two_users(PromotionId(1)).await;
+    scenario.advance(60).await;
+    let (machine, _) = scenario.world.log.machine();
     let moved = &machine.promotions()[&PromotionId(1)];
     let over =
         |state: &StepState| matches!(state, StepState::Done { .. } | StepState::Skipped { .. });
@@ -61,10 +61,10 @@ async fn steps_are_counted_from_the_start_of_the_process() {
     let name = "cryptorun_replication_plan_steps_total";
     let counter = format!("{name}{{tier=\"warm\",from=\"{EAST}\",to=\"{}\"}}", moved.to);
     assert!(begun.contains(&format!("{counter} 0\n")), "{begun}");
-    let page = story.world.metrics.render();
+    let page = scenario.world.metrics.render();
     assert!(page.contains(&format!("{counter} {steps}\n")), "{page}");
-    assert_eq!(page, story.world.metrics.render(), "each is counted once");
+    assert_eq!(page, scenario.world.metrics.render(), "each is counted once");
     let later = Metrics::new();
-    metrics::export(&story.world.api, &later);
+    metrics::export(&scenario.world.service, &later);
     assert!(!later.render().contains(&counter), "a new process begins anew");
 }

@@ -9,10 +9,10 @@ use cryptorun_core::model::scope::Mode;
 use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, Status};
 
 /// Makes the holder's region fail, and runs for `seconds` after the loss is detected, without any approval.
-async fn lose_holder_region(story: &mut Scenario, seconds: u64) {
-    tokio::spawn(notifier::run(story.world.api.clone()));
-    story.advance(10).await;
-    story.lose_region(EAST, 62 + seconds).await;
+async fn lose_holder_region(scenario: &mut Scenario, seconds: u64) {
+    tokio::spawn(notifier::run(scenario.world.service.clone()));
+    scenario.advance(10).await;
+    scenario.lose_region(EAST, 62 + seconds).await;
 }
 
 /// Returns a cluster in which only one scope needs approval. With several, one page would cover all requests.
@@ -24,45 +24,45 @@ fn one_scope_to_approve() -> World {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_region_with_several_scopes_sends_one_page() {
-    let mut story = Scenario::start().await;
-    lose_holder_region(&mut story, 20).await;
-    let told = story.world.sent_notices();
-    let pages: Vec<_> = told.iter().filter(|(_, notice)| notice.urgent).collect();
+    let mut scenario = Scenario::start().await;
+    lose_holder_region(&mut scenario, 20).await;
+    let sent = scenario.world.sent_notices();
+    let pages: Vec<_> = sent.iter().filter(|(_, notice)| notice.urgent).collect();
     assert_eq!(pages.len(), 1, "{pages:?}");
     let command = pages[0].1.command.as_ref().unwrap();
     assert!(command.contains("region failover us-east-1"), "{pages:?}");
-    let request: PromotionStatus = story.world.get("ana", "/v1/promotions/P-1").await;
+    let request: PromotionStatus = scenario.world.get("ana", "/v1/promotions/P-1").await;
     assert!(request.promotion.rung.is_some(), "the page starts the time of `on_silence`");
 }
 
-fn asked(story: &Scenario) -> Vec<(String, String)> {
-    let told = story.world.sent_notices();
-    let asked = told.iter().filter(|(_, notice)| notice.event == "asked");
+fn asked(scenario: &Scenario) -> Vec<(String, String)> {
+    let sent = scenario.world.sent_notices();
+    let asked = sent.iter().filter(|(_, notice)| notice.event == "asked");
     asked.map(|(driver, notice)| (driver.clone(), notice.subject.clone())).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn unanswered_request_notifies_each_escalation_level_once() {
-    let mut story = Scenario::on(one_scope_to_approve()).await;
-    lose_holder_region(&mut story, 20).await;
+    let mut scenario = Scenario::on(one_scope_to_approve()).await;
+    lose_holder_region(&mut scenario, 20).await;
     let pager = ("/bin/pager".to_owned(), "P-1".to_owned());
-    assert_eq!(asked(&story), std::slice::from_ref(&pager));
-    let notice = story.world.sent_notices()[0].1.clone();
+    assert_eq!(asked(&scenario), std::slice::from_ref(&pager));
+    let notice = scenario.world.sent_notices()[0].1.clone();
     assert_eq!(notice.command.as_deref(), Some("cryptorun replication approve P-1"));
     assert!(notice.text.contains("waits for 2 more people"), "{}", notice.text);
-    let told = story.world.sent_notices();
-    let pages: Vec<_> = told.iter().filter(|(_, it)| it.urgent).map(|(_, it)| &it.alert).collect();
+    let sent = scenario.world.sent_notices();
+    let pages: Vec<_> = sent.iter().filter(|(_, it)| it.urgent).map(|(_, it)| &it.alert).collect();
     assert_eq!(pages, [&notice.alert], "the request belongs to the region's page");
-    story.advance(300).await;
-    assert_eq!(asked(&story), [pager, ("/bin/phone".to_owned(), "P-1".to_owned())]);
-    let seen: PromotionStatus = story.world.get("ana", "/v1/promotions/P-1").await;
+    scenario.advance(300).await;
+    assert_eq!(asked(&scenario), [pager, ("/bin/phone".to_owned(), "P-1".to_owned())]);
+    let seen: PromotionStatus = scenario.world.get("ana", "/v1/promotions/P-1").await;
     let rung: Vec<_> = seen.rung.iter().map(|receipt| receipt.call.driver.as_str()).collect();
     assert_eq!(rung, ["pager", "phone"]);
-    story.approve_as_two_users(PromotionId(1)).await;
-    story.advance(60).await;
-    let told = story.world.sent_notices();
-    let ended: Vec<_> = told.iter().filter(|(_, notice)| notice.event == "ended").collect();
-    assert_eq!(ended.len(), 1, "{told:?}");
+    scenario.approve_as_two_users(PromotionId(1)).await;
+    scenario.advance(60).await;
+    let sent = scenario.world.sent_notices();
+    let ended: Vec<_> = sent.iter().filter(|(_, notice)| notice.event == "ended").collect();
+    assert_eq!(ended.len(), 1, "{sent:?}");
     assert!(ended[0].1.text.ends_with(": done") && !ended[0].1.urgent, "{}", ended[0].1.text);
 }
 
@@ -72,26 +72,26 @@ async fn alertmanager_reminders_repeat_without_audit_entries() {
     let way = Way::Alertmanager { url: "http://alerts.example".to_owned() };
     world.config.notify.drivers.insert("alerts".into(), driver(way));
     world.config.notify.ladder[0].ring.push("alerts".into());
-    let mut story = Scenario::on(world).await;
-    lose_holder_region(&mut story, 20).await;
-    let notifications = |story: &Scenario| {
-        let (machine, _) = story.world.log.machine();
+    let mut scenario = Scenario::on(world).await;
+    lose_holder_region(&mut scenario, 20).await;
+    let notifications = |scenario: &Scenario| {
+        let (machine, _) = scenario.world.log.machine();
         machine.audit().values().filter(|it| it.detail.contains("alerts (alertmanager)")).count()
     };
-    let before = notifications(&story);
+    let before = notifications(&scenario);
     assert!(before > 0, "the first notification is audited as for any driver");
-    story.world.notification_sender.reminded.lock().unwrap().clear();
-    story.advance(180).await;
+    scenario.world.notification_sender.reminded.lock().unwrap().clear();
+    scenario.advance(180).await;
     let waits = "P-1 asked".to_owned();
-    let told = std::mem::take(&mut *story.world.notification_sender.reminded.lock().unwrap());
-    assert!((2..=4).contains(&told.len()), "once a minute: {told:?}");
-    assert!(told.iter().all(|(active, _)| active.contains(&waits)), "{told:?}");
-    assert_eq!(notifications(&story), before, "a reminder is not audited");
-    story.approve_as_two_users(PromotionId(1)).await;
-    story.advance(90).await;
-    let told = std::mem::take(&mut *story.world.notification_sender.reminded.lock().unwrap());
-    let (active, over) = told.last().unwrap();
-    assert!(!active.contains(&waits) && over.contains(&waits), "{told:?}");
+    let sent = std::mem::take(&mut *scenario.world.notification_sender.reminded.lock().unwrap());
+    assert!((2..=4).contains(&sent.len()), "once a minute: {sent:?}");
+    assert!(sent.iter().all(|(active, _)| active.contains(&waits)), "{sent:?}");
+    assert_eq!(notifications(&scenario), before, "a reminder is not audited");
+    scenario.approve_as_two_users(PromotionId(1)).await;
+    scenario.advance(90).await;
+    let sent = std::mem::take(&mut *scenario.world.notification_sender.reminded.lock().unwrap());
+    let (active, over) = sent.last().unwrap();
+    assert!(!active.contains(&waits) && over.contains(&waits), "{sent:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,41 +99,41 @@ async fn traffic_driver_is_reminded_every_minute() {
     let mut world = World::empty();
     let way = Way::Command { argv: vec!["/bin/balancer".to_owned()] };
     world.config.traffic.insert("balancer".into(), driver(way));
-    let mut story = Scenario::on(world).await;
-    tokio::spawn(notifier::run(story.world.api.clone()));
-    story.advance(200).await;
-    let told = story.world.sent_notices();
-    let led: Vec<_> =
-        told.iter().filter(|(_, it)| it.scope.as_deref() == Some("warm/global")).collect();
-    assert!((4..=5).contains(&led.len()), "{told:?}");
-    assert!(led.iter().all(|(_, it)| it.id == led[0].1.id && it.event == "leads"), "{led:?}");
-    let (machine, _) = story.world.log.machine();
+    let mut scenario = Scenario::on(world).await;
+    tokio::spawn(notifier::run(scenario.world.service.clone()));
+    scenario.advance(200).await;
+    let sent = scenario.world.sent_notices();
+    let redirects: Vec<_> =
+        sent.iter().filter(|(_, it)| it.scope.as_deref() == Some("warm/global")).collect();
+    assert!((4..=5).contains(&redirects.len()), "{sent:?}");
+    assert!(redirects.iter().all(|(_, it)| it.id == redirects[0].1.id && it.event == "leads"), "{redirects:?}");
+    let (machine, _) = scenario.world.log.machine();
     let audited = machine.audit().values().filter(|entry| entry.action == "redirect").count();
     assert_eq!(audited, machine.scopes().values().filter(|it| it.epoch().is_some()).count());
 }
 
 #[tokio::test(start_paused = true)]
 async fn status_and_metrics_report_failed_notifications() {
-    let mut story = Scenario::on(one_scope_to_approve()).await;
-    *story.world.notification_sender.failing.lock().unwrap() =
+    let mut scenario = Scenario::on(one_scope_to_approve()).await;
+    *scenario.world.notification_sender.failing.lock().unwrap() =
         Some("connection refused".to_owned());
-    lose_holder_region(&mut story, 20).await;
-    let status: Status = story.world.get("ben", "/v1/status").await;
+    lose_holder_region(&mut scenario, 20).await;
+    let status: Status = scenario.world.get("ben", "/v1/status").await;
     let wanted = "pager could not be notified of us-east-1: connection refused";
     assert!(status.todo.iter().any(|line| line == wanted), "{:?}", status.todo);
-    let notify: NotifyStatus = story.world.get("ben", "/v1/notify").await;
+    let notify: NotifyStatus = scenario.world.get("ben", "/v1/notify").await;
     let asked_of = notify.due.iter().filter(|due| due.notice.subject == "P-1").count();
     assert_eq!(asked_of, 2, "the next one is notified at once: {notify:?}");
     assert!(notify.receipts.iter().all(|receipt| receipt.failed.is_some()));
-    let tries = asked(&story).len();
+    let tries = asked(&scenario).len();
     assert!((4..=8).contains(&tries), "{tries} tries in twenty seconds by two drivers");
-    crate::metrics::export(&story.world.api, &story.world.metrics);
-    let page = story.world.metrics.render();
+    crate::metrics::export(&scenario.world.service, &scenario.world.metrics);
+    let page = scenario.world.metrics.render();
     assert!(page.contains("cryptorun_calls_failing{driver=\"pager\"} 2"), "{page}");
 
-    *story.world.notification_sender.failing.lock().unwrap() = None;
-    story.advance(60).await;
-    let notify: NotifyStatus = story.world.get("ben", "/v1/notify").await;
+    *scenario.world.notification_sender.failing.lock().unwrap() = None;
+    scenario.advance(60).await;
+    let notify: NotifyStatus = scenario.world.get("ben", "/v1/notify").await;
     assert_eq!(notify.due, [], "{notify:?}");
     let last = notify.drivers[0].last.clone().unwrap();
     assert!(last.failed.is_none() && last.tries > 1, "{last:?}");
@@ -157,7 +157,7 @@ async fn driver_tests_need_an_operator_and_are_audited() {
     let notifications: Vec<_> = entries.map(|it| format!("{} {} {}", it.actor, it.subject, it.detail)).collect();
     assert_eq!(notifications.len(), 3, "{notifications:?}");
     assert_eq!(notifications[2], "ana notify test: phone (command) did not take it: gone");
-    let told = world.sent_notices().len();
+    let sent = world.sent_notices().len();
     let (status, problem) = world.post::<Problem>("ana", path, r#"{"driver":"drum"}"#).await;
     assert_eq!(status, 400);
     assert!(problem.detail.contains("known: pager, phone"), "{}", problem.detail);
@@ -165,7 +165,7 @@ async fn driver_tests_need_an_operator_and_are_audited() {
     assert_eq!(world.send(&stranger, "POST", path, "").await.status(), 403);
     assert_eq!(
         world.sent_notices().len(),
-        told,
+        sent,
         "a rejected test sends no notification"
     );
 }

@@ -1,6 +1,6 @@
 //! Generates `docs/openapi.json` from the route table and the API types, and checks that the file is current.
 //!
-//! Schemas come from the types (`core`'s `openapi` feature), and [`shape`] lists each route's request and response. To
+//! Schemas come from the types (`core`'s `openapi` feature), and [`route_schema`] lists each route's request and response. To
 //! regenerate the file: `CRYPTORUN_WRITE_OPENAPI=1 cargo test -p cryptorun-control openapi`.
 
 pub mod examples;
@@ -65,11 +65,11 @@ fn events(_: &mut Schemas) -> Value {
     json!({ "type": "string", "description": "server-sent events" })
 }
 
-fn anything(_: &mut Schemas) -> Value {
+fn any_object(_: &mut Schemas) -> Value {
     json!({ "type": "object" })
 }
 
-fn created(schemas: &mut Schemas) -> Value {
+fn dry_run_or_accepted(schemas: &mut Schemas) -> Value {
     json!({ "oneOf": [of::<wire::DryRun>(schemas), of::<wire::Accepted>(schemas)] })
 }
 
@@ -122,7 +122,7 @@ const AUDIT: &[QueryParameter] = &[
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
 ];
 
-fn shape(method: &str, path: &str) -> Option<RouteSchema> {
+fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
     let read = |response| RouteSchema { query: READ, body: None, response, status: "200" };
     let no_body = || read(of::<wire::Accepted>).with_query(&[]);
     let change = |body: AddSchema| RouteSchema { body: Some(body), ..no_body() };
@@ -154,7 +154,7 @@ fn shape(method: &str, path: &str) -> Option<RouteSchema> {
         ("get", "/v1/sessions/{id}/directives") => read(events).with_query(&[]),
         ("get", "/v1/leases") => read(events).with_query(WATCH),
         ("post", "/v1/promotions") => {
-            exchange(of::<wire::PromotionRequest>, created)
+            exchange(of::<wire::PromotionRequest>, dry_run_or_accepted)
         }
         ("get", "/v1/promotions") => read(list::<wire::PromotionStatus>),
         ("get", "/v1/promotions/{id}") => read(of::<wire::PromotionStatus>),
@@ -215,7 +215,7 @@ fn shape(method: &str, path: &str) -> Option<RouteSchema> {
         ("get", "/v1/rules/{id}") => read(of::<wire::RuleStatus>),
         ("post", "/v1/rules") => change(of::<wire::RuleRequest>),
         ("get", "/v1/whoami") => read(of::<wire::WhoAmI>).with_query(&[]),
-        ("get", "/v1/openapi.json") => read(anything).with_query(&[]),
+        ("get", "/v1/openapi.json") => read(any_object).with_query(&[]),
         _ => return None,
     })
 }
@@ -226,9 +226,9 @@ fn build() -> Value {
     let problem = of::<wire::Problem>(&mut schemas);
     of::<wire::LeaseEvent>(&mut schemas);
     for route in ROUTES {
-        let Some(shape) = shape(route.method, route.path) else { continue };
+        let Some(route_schema) = route_schema(route.method, route.path) else { continue };
         let item = paths.entry(route.path.to_owned()).or_insert_with(|| json!({}));
-        item[route.method] = operation(route, &shape, &problem, &mut schemas);
+        item[route.method] = operation(route, &route_schema, &problem, &mut schemas);
     }
     schemas.sort_by(|(a, _), (b, _)| a.cmp(b));
     schemas.dedup_by(|(a, _), (b, _)| a == b);
@@ -250,7 +250,7 @@ fn build() -> Value {
     })
 }
 
-fn operation(route: &Route, shape: &RouteSchema, problem: &Value, schemas: &mut Schemas) -> Value {
+fn operation(route: &Route, route_schema: &RouteSchema, problem: &Value, schemas: &mut Schemas) -> Value {
     let need = match route.need {
         Permission::Any => "any certificate of this cluster".to_owned(),
         Permission::Role(role) => format!("role {role}"),
@@ -271,7 +271,7 @@ fn operation(route: &Route, shape: &RouteSchema, problem: &Value, schemas: &mut 
             })
         })
         .collect();
-    parameters.extend(shape.query.iter().map(|(name, required, what)| {
+    parameters.extend(route_schema.query.iter().map(|(name, required, what)| {
         let kind = match *name {
             "wait_index" | "watch_from" | "from" | "limit" | "directed" | "people" => "integer",
             _ => "string",
@@ -291,19 +291,19 @@ fn operation(route: &Route, shape: &RouteSchema, problem: &Value, schemas: &mut 
         }));
     }
     let streams = route.path.ends_with("/directives") || route.path == "/v1/leases";
-    let media = match shape.status {
+    let media = match route_schema.status {
         "307" => "application/problem+json",
         _ if streams => "text/event-stream",
         _ => "application/json",
     };
-    let answer = (shape.response)(schemas);
+    let answer = (route_schema.response)(schemas);
     let mut operation = json!({
         "operationId": operation_id(route),
         "summary": route.summary,
         "description": format!("Needs {need}."),
         "parameters": parameters,
         "responses": {
-            shape.status: { "description": "success", "content": { media: { "schema": answer } } },
+            route_schema.status: { "description": "success", "content": { media: { "schema": answer } } },
             "default": {
                 "description": "failure, or an unknown outcome",
                 "content": { "application/problem+json": { "schema": problem } },
@@ -311,10 +311,10 @@ fn operation(route: &Route, shape: &RouteSchema, problem: &Value, schemas: &mut 
         },
     });
     if route.path == "/v1/promotions" && route.method == "post" {
-        let content = json!({ "application/json": { "schema": created(schemas) } });
+        let content = json!({ "application/json": { "schema": dry_run_or_accepted(schemas) } });
         operation["responses"]["202"] = json!({ "description": "requested", "content": content });
     }
-    if let Some(body) = shape.body {
+    if let Some(body) = route_schema.body {
         let mut content = json!({ "application/json": { "schema": body(schemas) } });
         if let Some(example) = examples::body(route.path) {
             content["application/json"]["example"] = example;
@@ -334,7 +334,7 @@ fn operation_id(route: &Route) -> String {
 #[test]
 fn every_route_has_a_shape_and_every_reference_a_schema() {
     for route in ROUTES {
-        assert!(shape(route.method, route.path).is_some(), "{} {}", route.method, route.path);
+        assert!(route_schema(route.method, route.path).is_some(), "{} {}", route.method, route.path);
     }
     let document = build();
     let known: BTreeSet<&String> =

@@ -50,12 +50,12 @@ async fn idempotency_key_applies_once_and_rejects_a_different_body() {
         for_ms: minutes * 60_000,
     };
     let ana = person("ana");
-    let first = world.api.pause(&ana, Some("k-1"), pause(1)).await.unwrap();
-    let again = world.api.pause(&ana, Some("k-1"), pause(1)).await.unwrap();
+    let first = world.service.pause(&ana, Some("k-1"), pause(1)).await.unwrap();
+    let again = world.service.pause(&ana, Some("k-1"), pause(1)).await.unwrap();
     assert_eq!(first.outcome, again.outcome);
     let audit = world.log.machine().0.audit().values().filter(|e| e.action == "pause").count();
     assert_eq!(audit, 1);
-    let error = world.api.pause(&ana, Some("k-1"), pause(2)).await.unwrap_err();
+    let error = world.service.pause(&ana, Some("k-1"), pause(2)).await.unwrap_err();
     assert_eq!(error.status(), 422);
     let (status, known): (u16, Request) = world.json(&ana, "GET", "/v1/requests/k-1", "").await;
     assert_eq!((status, known.index), (200, first.index));
@@ -65,7 +65,7 @@ async fn idempotency_key_applies_once_and_rejects_a_different_body() {
         world.send(&person("ben"), "GET", "/v1/requests/k-1", "").await.status(),
         404
     );
-    assert_eq!(world.api.pause(&ana, Some("a b"), pause(1)).await.unwrap_err().status(), 400);
+    assert_eq!(world.service.pause(&ana, Some("a b"), pause(1)).await.unwrap_err().status(), 400);
 }
 
 #[tokio::test(start_paused = true)]

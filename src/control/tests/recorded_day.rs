@@ -20,8 +20,8 @@ const DIES_AT_S: u64 = 6 * 60 * 60;
 const BACK_AFTER_S: u64 = 20 * 60;
 
 /// Returns a node's own report of realistic size.
-fn own_report(story: &Scenario) -> HistoryLine {
-    let wall = story.world.clock.wall();
+fn own_report(scenario: &Scenario) -> HistoryLine {
+    let wall = scenario.world.clock.wall();
     let paths = || BTreeMap::from([(WEST.into(), Path::up(70_000)), (EU.into(), Path::up(80_000))]);
     let report = RegionReport { wall, control: paths(), data: paths(), ..RegionReport::default() };
     let own = OwnReport { region: EAST.into(), report, committed: Some(1) };
@@ -33,24 +33,24 @@ fn own_report(story: &Scenario) -> HistoryLine {
 async fn full_day_of_history_is_replayed() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-    let mut story = Scenario::on(World::empty_on(disk)).await;
-    let start = story.world.clock.wall();
+    let mut scenario = Scenario::on(World::empty_on(disk)).await;
+    let start = scenario.world.clock.wall();
     for second in 0..DAY_S {
         if second == DIES_AT_S {
-            story.silent = Some(EAST);
+            scenario.silent = Some(EAST);
         }
         if second == DIES_AT_S + BACK_AFTER_S {
-            story.restart_region(EAST).await;
+            scenario.restart_region(EAST).await;
         }
         if second == DIES_AT_S + 90 {
-            story.approve_as_two_users(PromotionId(1)).await;
+            scenario.approve_as_two_users(PromotionId(1)).await;
         }
         if second % 2 == 0 {
-            story.world.api.deps().history.append(&own_report(&story)).unwrap();
+            scenario.world.service.deps().history.append(&own_report(&scenario)).unwrap();
         }
-        story.advance(1).await;
+        scenario.advance(1).await;
     }
-    let end = story.world.clock.wall();
+    let end = scenario.world.clock.wall();
     assert!(end >= start + Millis::secs(DAY_S));
 
     let bytes: u64 = std::fs::read_dir(dir.path().join("history"))
@@ -58,10 +58,10 @@ async fn full_day_of_history_is_replayed() {
         .map(|file| file.unwrap().metadata().unwrap().len())
         .sum();
     let path = "/v1/promotions/P-1";
-    let done: PromotionStatus = story.world.get("ana", path).await;
+    let done: PromotionStatus = scenario.world.get("ana", path).await;
     let request = simulation(done.promotion.to.as_str(), start, end);
     let begun = Instant::now();
-    let found = story.world.api.simulate(&request).await.unwrap();
+    let found = scenario.world.service.simulate(&request).await.unwrap();
     let took = begun.elapsed();
     println!(
         "{} MB of 24 h: {} reports, {} moments, replayed in {:.2} s",

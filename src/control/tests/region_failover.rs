@@ -10,41 +10,41 @@ use serde_json::Value;
 const PATH: &str = "/v1/regions/us-east/failover";
 
 
-async fn plan(story: &Scenario) -> RegionFailover {
-    story.world.get("ana", PATH).await
+async fn plan(scenario: &Scenario) -> RegionFailover {
+    scenario.world.get("ana", PATH).await
 }
 
 fn target(plan: &mut RegionFailover) -> &mut FailoverTarget {
     plan.scopes.iter_mut().find(|it| it.scope == warm()).unwrap().target.as_mut().unwrap()
 }
 
-async fn approve(story: &Scenario, user: &str, plan: &RegionFailover) -> (u16, Value) {
+async fn approve(scenario: &Scenario, user: &str, plan: &RegionFailover) -> (u16, Value) {
     let request =
         RegionFailoverRequest { scopes: plan.scopes.clone(), reason: "power failure".to_owned() };
-    story.world.post(user, PATH, &serde_json::to_string(&request).unwrap()).await
+    scenario.world.post(user, PATH, &serde_json::to_string(&request).unwrap()).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_users_fail_a_region_over_and_each_counts_once() {
-    let mut story = Scenario::healthy().await;
-    let healthy = plan(&story).await;
+    let mut scenario = Scenario::healthy().await;
+    let healthy = plan(&scenario).await;
     let mut blocked = healthy.scopes.iter().filter(|it| !it.blockers.is_empty());
     assert!(blocked.any(|it| it.scope == warm()), "{healthy:?}");
 
-    story.lose_region(EAST, 75).await;
-    let mut shown = plan(&story).await;
+    scenario.lose_region(EAST, 75).await;
+    let mut shown = plan(&scenario).await;
     let mut outdated = shown.clone();
     target(&mut outdated).plan = Hash::of(b"another plan");
-    let (_, problem) = approve(&story, "ana", &outdated).await;
+    let (_, problem) = approve(&scenario, "ana", &outdated).await;
     assert!(problem["type"].as_str().unwrap().ends_with("plan_changed"), "{problem}");
 
     for _ in 0..2 {
-        assert_eq!(approve(&story, "ana", &shown).await.0, 200);
-        assert_eq!(target(&mut plan(&story).await).approvals_missing, 1);
+        assert_eq!(approve(&scenario, "ana", &shown).await.0, 200);
+        assert_eq!(target(&mut plan(&scenario).await).approvals_missing, 1);
     }
-    assert_eq!(approve(&story, "ben", &shown).await.0, 200);
-    story.advance(20).await;
+    assert_eq!(approve(&scenario, "ben", &shown).await.0, 200);
+    scenario.advance(20).await;
     let assigned =
-        story.world.api.read_machine(|machine, _| machine.scopes()[&warm()].assigned.clone());
+        scenario.world.service.read_machine(|machine, _| machine.scopes()[&warm()].assigned.clone());
     assert_eq!(assigned, target(&mut shown).to);
 }

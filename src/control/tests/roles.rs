@@ -187,12 +187,12 @@ async fn membership_change_is_validated_before_raft_is_changed() {
         Err(error) => assert_eq!(error.kind(), "not_allowed", "{error}"),
         Ok(done) => panic!("{done:?}"),
     };
-    not_allowed(world.api.remove_member(&ben, 1).await);
-    not_allowed(world.api.add_member(&ben, address("us-west-2")).await);
+    not_allowed(world.service.remove_member(&ben, 1).await);
+    not_allowed(world.service.add_member(&ben, address("us-west-2")).await);
     let taken = AddMemberRequest { node: 2, ..address("eu-west-1") };
-    let refused = world.api.add_member(&person("eve"), taken).await.unwrap_err();
+    let refused = world.service.add_member(&person("eve"), taken).await.unwrap_err();
     assert!(refused.to_string().contains("is us-west-2's"), "{refused}");
-    let further = world.api.remove_member(&person("eve"), 1).await.unwrap_err();
+    let further = world.service.remove_member(&person("eve"), 1).await.unwrap_err();
     assert_eq!(further.kind(), "conflict", "{further}");
 }
 

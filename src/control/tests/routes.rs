@@ -131,7 +131,7 @@ async fn node_without_quorum_is_unready_but_serves_stale_reads() {
 #[tokio::test(start_paused = true)]
 async fn metrics_include_scopes_and_regions() {
     let world = World::initialized().await;
-    crate::metrics::export(&world.api, &world.metrics);
+    crate::metrics::export(&world.service, &world.metrics);
     let (_, page) = text(&world, "/metrics").await;
     for line in [
         r#"cryptorun_authority_epoch{tier="warm",group="global"} 0"#,

@@ -46,7 +46,7 @@ impl FakeWorker {
     async fn start(world: &World, region: &'static str) -> Self {
         let boot = format!("{:016x}", 1);
         let open = OpenSessionRequest { boot, addresses: WorkerAddresses::default(), scope: None };
-        world.api.open_session(&worker(region), open).await.unwrap();
+        world.service.open_session(&worker(region), open).await.unwrap();
         let mut report = WorkerReport::default();
         report.scopes.insert(warm(), Default::default());
         Self { region, seq: 0, report }
@@ -93,19 +93,19 @@ impl Scenario {
 
     /// Starts a cluster and runs it until `warm/global` has a holder.
     pub async fn healthy() -> Self {
-        let mut story = Self::start().await;
-        story.advance(10).await;
-        story
+        let mut scenario = Self::start().await;
+        scenario.advance(10).await;
+        scenario
     }
 
     /// Initializes the cluster in `world`, and starts the controller, the recorder and one worker per region.
     pub async fn on(world: World) -> Self {
         world.initialize().await;
         world.raise_version().await;
-        let (log, platform) = (world.log.clone(), world.api.deps().platform.clone());
+        let (log, platform) = (world.log.clone(), world.service.deps().platform.clone());
         let log: Arc<dyn ReplicatedLog> = log;
         tokio::spawn(controller::control(log.clone(), platform.clone()));
-        tokio::spawn(recorder::record(log, platform, world.api.deps().history.clone()));
+        tokio::spawn(recorder::record(log, platform, world.service.deps().history.clone()));
         let mut workers = Vec::new();
         for (_, region) in REGIONS {
             workers.push(FakeWorker::start(&world, region).await);
@@ -210,7 +210,7 @@ impl Scenario {
     }
 
     pub fn holder(&self) -> Option<String> {
-        self.world.api.read_machine(|machine, _| {
+        self.world.service.read_machine(|machine, _| {
             crate::views::live_holder(machine, &machine.scopes()[&warm()])
                 .map(|session| session.region.to_string())
         })
@@ -227,16 +227,16 @@ impl Scenario {
 
 #[tokio::test(start_paused = true)]
 async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() {
-    let mut story = Scenario::healthy().await;
-    assert_eq!(story.holder().as_deref(), Some(EAST), "the first grant goes to the primary");
-    let start = story.world.clock.wall();
+    let mut scenario = Scenario::healthy().await;
+    assert_eq!(scenario.holder().as_deref(), Some(EAST), "the first grant goes to the primary");
+    let start = scenario.world.clock.wall();
 
-    story.lose_region(EAST, 75).await;
-    assert_eq!(story.holder(), None);
-    let asked = story.promotion().await;
+    scenario.lose_region(EAST, 75).await;
+    assert_eq!(scenario.holder(), None);
+    let asked = scenario.promotion().await;
     assert_eq!((asked.promotion.kind, asked.people_missing), (Kind::Failover, 2));
     assert_eq!(asked.promotion.requester, Actor::Controller);
-    let status = story.status("ben").await;
+    let status = scenario.status("ben").await;
     // These workers serve only `warm/global`, so every other scope is listed too.
     let subjects: Vec<_> = status.todo.iter().filter_map(|line| line.split(':').next()).collect();
     assert_eq!(
@@ -267,22 +267,22 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     }
     let mut classes = status.diagnoses.iter().map(|d| d.class.to_string());
     assert!(classes.any(|class| class.starts_with("region_lost us-east-1")));
-    let other = story.status("oncall").await;
+    let other = scenario.status("oncall").await;
     assert!(other.todo[0].contains("ana or ben or eve"), "{:?}", other.todo);
 
-    story.approve_as_two_users(PromotionId(1)).await;
-    let seen = story.promotion().await.promotion.approvals;
+    scenario.approve_as_two_users(PromotionId(1)).await;
+    let seen = scenario.promotion().await.promotion.approvals;
     assert!(seen.values().all(|it| it.certificate.as_deref() == Some("0a")), "{seen:?}");
-    story.advance(60).await;
-    let done = story.promotion().await;
+    scenario.advance(60).await;
+    let done = scenario.promotion().await;
     assert!(matches!(done.promotion.state, State::Ended(_)), "{:?}", done.promotion.steps);
     let target = done.promotion.to.to_string();
-    assert_eq!(story.holder(), Some(target.clone()));
+    assert_eq!(scenario.holder(), Some(target.clone()));
     assert_ne!(target, EAST);
 
-    let request = simulation(&target, start, story.world.clock.wall());
+    let request = simulation(&target, start, scenario.world.clock.wall());
     let ana = person("ana");
-    let found: Simulation = story.world.api.simulate(&request).await.unwrap();
+    let found: Simulation = scenario.world.service.simulate(&request).await.unwrap();
     assert!(found.reports > 20, "{}", found.reports);
     let opened = found.moments.iter().find(|moment| moment.opened == Some(PromotionId(1)));
     let decision = &opened.expect("the promotion that was opened is shown").decision;
@@ -298,19 +298,19 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     let mut patient = config();
     patient.limits.detection = Millis::mins(60);
     let compared = SimulationRequest { policy: Some(Box::new(patient)), ..request.clone() };
-    let other = story.world.api.simulate(&compared).await.unwrap();
+    let other = scenario.world.service.simulate(&compared).await.unwrap();
     assert_eq!((&other.asks, other.by_policy), (&found.asks, Some(vec![])));
     let mut strange = config();
     strange.scopes.remove(&warm());
     let compared = SimulationRequest { policy: Some(Box::new(strange)), ..request.clone() };
-    let error = story.world.api.simulate(&compared).await.unwrap_err();
+    let error = scenario.world.service.simulate(&compared).await.unwrap_err();
     assert_eq!(error.status(), 400, "{error}");
     // The same recorded window gives the same decisions again.
-    assert_eq!(story.world.api.simulate(&request).await.unwrap(), found);
+    assert_eq!(scenario.world.service.simulate(&request).await.unwrap(), found);
 
     // An exported incident replays offline with the same decisions.
     let path = format!("/v1/incident?since={start}&until={}", request.end);
-    let incident: Incident = story.world.get("ana", &path).await;
+    let incident: Incident = scenario.world.get("ana", &path).await;
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join("history")).unwrap();
     for (day, lines) in &incident.days {
@@ -321,7 +321,7 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     // The export of a window without events is a single full snapshot.
     let (quiet, end) = (start + Millis(1), start + Millis(2));
     let path = format!("/v1/incident?since={quiet}&until={end}");
-    let still: Incident = story.world.get("ana", &path).await;
+    let still: Incident = scenario.world.get("ana", &path).await;
     let lines: Vec<&String> = still.days.values().flatten().collect();
     assert!(lines.len() == 1 && lines[0].contains("\"whole\":true"), "{lines:?}");
 
@@ -331,37 +331,37 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
 
     // The refusal ledger covers only the time before the failover was requested.
     let path = format!("/v1/refusals?tier=warm&since={start}&until={}", request.end);
-    let (status, ledger): (u16, Refusals) = story.world.json(&ana, "GET", &path, "").await;
+    let (status, ledger): (u16, Refusals) = scenario.world.json(&ana, "GET", &path, "").await;
     assert_eq!((status, ledger.left_out), (200, 0));
     let opened = opened.expect("seen above").at;
     let spans = &ledger.refusals;
     assert!(!spans.is_empty() && spans.iter().all(|span| span.until <= opened), "{ledger:#?}");
     assert!(spans.iter().all(|span| !span.decision.changes.is_empty()), "{ledger:#?}");
     let path = format!("/v1/refusals?tier=warm&since={start}&until={start}");
-    assert_eq!(story.world.send(&ana, "GET", &path, "").await.status(), 400);
+    assert_eq!(scenario.world.send(&ana, "GET", &path, "").await.status(), 400);
 
     let nothing = SimulationRequest {
         start: WallTime::parse("2024-01-01T00:00:00Z").unwrap(),
         end: WallTime::parse("2024-01-01T06:00:00Z").unwrap(),
         ..request
     };
-    let empty = story.world.api.simulate(&nothing).await.unwrap();
+    let empty = scenario.world.service.simulate(&nothing).await.unwrap();
     assert_eq!((empty.reports, empty.covered, empty.moments.len()), (0, None, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn simulation_counts_unnecessary_requests_under_both_policies() {
-    let mut story = Scenario::healthy().await;
-    let start = story.world.clock.wall();
-    story.lose_region(EAST, 90).await;
+    let mut scenario = Scenario::healthy().await;
+    let start = scenario.world.clock.wall();
+    scenario.lose_region(EAST, 90).await;
     // The region returns before the failover is approved.
-    story.restart_region(EAST).await;
-    story.advance(30).await;
+    scenario.restart_region(EAST).await;
+    scenario.advance(30).await;
     let mut eager = config();
     eager.limits.detection = Millis::secs(15);
-    let window = simulation(WEST, start, story.world.clock.wall());
+    let window = simulation(WEST, start, scenario.world.clock.wall());
     let request = SimulationRequest { policy: Some(Box::new(eager)), ..window };
-    let found = story.world.api.simulate(&request).await.unwrap();
+    let found = scenario.world.service.simulate(&request).await.unwrap();
     let [ask] = &found.asks[..] else { panic!("{:?}", found.asks) };
     assert_eq!((ask.then, ask.was_unnecessary()), (Afterwards::CameBack, true));
     let by_policy = found.by_policy.unwrap();
@@ -373,17 +373,17 @@ async fn simulation_counts_unnecessary_requests_under_both_policies() {
 #[tokio::test(start_paused = true)]
 async fn report_and_the_steps_it_enables_share_one_commit() {
     const COMMIT: Duration = Duration::from_millis(400);
-    let mut story = Scenario::healthy().await;
-    story.lose_region(EAST, 75).await;
-    story.approve_as_two_users(PromotionId(1)).await;
+    let mut scenario = Scenario::healthy().await;
+    scenario.lose_region(EAST, 75).await;
+    scenario.approve_as_two_users(PromotionId(1)).await;
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller's proposals commit.
     let sealing = |step: &StepRecord| step.step == Step::Seal && step.state == StepState::Started;
-    assert!(story.promotion().await.promotion.steps.iter().any(sealing));
-    story.advance(1).await; // The sinks receive the directive and seal.
-    story.renew_worker(1).await;
+    assert!(scenario.promotion().await.promotion.steps.iter().any(sealing));
+    scenario.advance(1).await; // The sinks receive the directive and seal.
+    scenario.renew_worker(1).await;
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller process the renewal.
-    story.world.log.set_commit_delay(COMMIT);
-    let log = story.world.log.clone();
+    scenario.world.log.set_commit_delay(COMMIT);
+    let log = scenario.world.log.clone();
     let (mut applied, asked) = (log.applied(), tokio::time::Instant::now());
     let granted = async {
         while read_machine(&*log, |machine, _| machine.scopes()[&warm()].lease.is_none()) {
@@ -391,19 +391,19 @@ async fn report_and_the_steps_it_enables_share_one_commit() {
         }
         asked.elapsed()
     };
-    let (took, ()) = tokio::join!(granted, story.renew_worker(2));
+    let (took, ()) = tokio::join!(granted, scenario.renew_worker(2));
     assert_eq!(took, COMMIT, "the last report and the steps it enables share a commit");
 }
 
 #[tokio::test(start_paused = true)]
 async fn paused_scope_is_diagnosed_but_not_failed_over() {
-    let mut story = Scenario::healthy().await;
+    let mut scenario = Scenario::healthy().await;
     let pause = r#"{"tier":"warm","reason":"disks","for_ms":3600000}"#;
-    story.world.send(&person("ana"), "POST", "/v1/pauses", pause).await;
-    story.lose_region(EAST, 80).await;
-    let status = story.status("ana").await;
+    scenario.world.send(&person("ana"), "POST", "/v1/pauses", pause).await;
+    scenario.lose_region(EAST, 80).await;
+    let status = scenario.status("ana").await;
     assert_eq!(status.open, vec![], "no promotion was requested");
     let service = caller("service", EAST, "grafana");
-    let (_, seen): (u16, Status) = story.world.json(&service, "GET", "/v1/status", "").await;
+    let (_, seen): (u16, Status) = scenario.world.json(&service, "GET", "/v1/status", "").await;
     assert!(seen.diagnoses.iter().any(|d| d.confirmed), "{:?}", seen.diagnoses);
 }

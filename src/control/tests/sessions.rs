@@ -27,7 +27,7 @@ fn key(region: &str) -> SessionKey {
 #[tokio::test(start_paused = true)]
 async fn worker_opens_a_session_renews_and_receives_directives() {
     let world = World::initialized().await;
-    let opened = world.api.open_session(&worker(EAST), open()).await.unwrap();
+    let opened = world.service.open_session(&worker(EAST), open()).await.unwrap();
     assert_eq!(opened.renewed.session, key(EAST));
     assert_eq!(opened.timing, super::world::config().timing);
     let config = super::world::config();
@@ -48,7 +48,7 @@ async fn worker_opens_a_session_renews_and_receives_directives() {
     let path = format!("{path}?directed={}", again.directed.unwrap());
     let (_, quiet): (u16, RenewAnswer) = world.json(&worker(EAST), "POST", &path, &body).await;
     assert_eq!(quiet.directives, []);
-    world.api.open_session(&worker(WEST), open()).await.unwrap();
+    world.service.open_session(&worker(WEST), open()).await.unwrap();
     let (_, sent): (u16, RenewAnswer) = world.json(&worker(EAST), "POST", &path, &body).await;
     assert_eq!(sent.directives[0].peers.len(), 1, "{:?}", sent.directives);
 }
@@ -56,7 +56,7 @@ async fn worker_opens_a_session_renews_and_receives_directives() {
 #[tokio::test(start_paused = true)]
 async fn user_table_is_sent_on_open_and_when_newer() {
     let world = World::initialized().await;
-    let opened = world.api.open_session(&worker(EAST), open()).await.unwrap();
+    let opened = world.service.open_session(&worker(EAST), open()).await.unwrap();
     let PeopleTable { version, people } = opened.people.unwrap();
     assert_eq!(people, super::world::config().people);
 
@@ -78,17 +78,17 @@ async fn user_table_is_sent_on_open_and_when_newer() {
 #[tokio::test(start_paused = true)]
 async fn worker_cannot_access_another_workers_session() {
     let world = World::initialized().await;
-    world.api.open_session(&worker(EAST), open()).await.unwrap();
+    world.service.open_session(&worker(EAST), open()).await.unwrap();
     let (status, _): (u16, Problem) =
         world.json(&worker(WEST), "DELETE", &format!("/v1/sessions/{}", key(EAST)), "").await;
     assert_eq!(status, 403);
-    assert!(world.api.directives(&worker(WEST), key(EAST)).is_err());
+    assert!(world.service.directives(&worker(WEST), key(EAST)).is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn renewal_for_another_cluster_is_rejected() {
     let world = World::initialized().await;
-    world.api.open_session(&worker(EAST), open()).await.unwrap();
+    world.service.open_session(&worker(EAST), open()).await.unwrap();
     let error = world.renew(&worker(EAST), &key(EAST), renewal(ClusterId(8), 1)).await.unwrap_err();
     assert_eq!(error.status(), 409);
 }
@@ -96,10 +96,10 @@ async fn renewal_for_another_cluster_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn directives_are_pushed_when_they_change_and_only_then() {
     let world = World::initialized().await;
-    world.api.open_session(&worker(EAST), open()).await.unwrap();
-    let mut sets = world.api.directives(&worker(EAST), key(EAST)).unwrap();
+    world.service.open_session(&worker(EAST), open()).await.unwrap();
+    let mut sets = world.service.directives(&worker(EAST), key(EAST)).unwrap();
     assert!(matches!(sets.recv().await.unwrap()[0].want, Want::Replica { .. }));
-    tokio::spawn(crate::controller::control(world.log.clone(), world.api.deps().platform.clone()));
+    tokio::spawn(crate::controller::control(world.log.clone(), world.service.deps().platform.clone()));
     // The worker's sink is reported by its renewal; the controller then reserves a first token.
     let mut report = WorkerReport::default();
     report.scopes.insert("warm/global".parse().unwrap(), Default::default());
@@ -114,10 +114,10 @@ async fn directives_are_pushed_when_they_change_and_only_then() {
 #[tokio::test(start_paused = true)]
 async fn directive_stream_ends_with_the_session() {
     let world = World::initialized().await;
-    world.api.open_session(&worker(EAST), open()).await.unwrap();
-    let mut sets = world.api.directives(&worker(EAST), key(EAST)).unwrap();
+    world.service.open_session(&worker(EAST), open()).await.unwrap();
+    let mut sets = world.service.directives(&worker(EAST), key(EAST)).unwrap();
     sets.recv().await.unwrap();
-    world.api.end_session(&worker(EAST), key(EAST)).await.unwrap();
+    world.service.end_session(&worker(EAST), key(EAST)).await.unwrap();
     assert_eq!(sets.recv().await, None);
 }
 
@@ -126,17 +126,17 @@ async fn two_regions_may_each_have_a_worker_of_the_same_id() {
     let world = World::initialized().await;
     world.raise_version().await;
     let [east, west] = [EAST, WEST].map(|region| caller("worker", region, "w1"));
-    let opened = world.api.open_session(&east, open()).await.unwrap();
+    let opened = world.service.open_session(&east, open()).await.unwrap();
     let later = OpenSessionRequest { boot: format!("{:016x}", 0xcd), ..open() };
-    world.api.open_session(&west, later).await.unwrap();
+    world.service.open_session(&west, later).await.unwrap();
     let (session, cluster) = (opened.renewed.session, opened.renewed.cluster);
     let renew = renewal(cluster, 1);
     let taken =
         world.renew(&west, &session, renew.clone()).await;
     let refused = taken.unwrap_err().to_string();
     assert!(refused.contains("us-west-2/w1 may not act for worker us-east-1/w1"), "{refused}");
-    assert!(world.api.directives(&west, session.clone()).is_err());
+    assert!(world.service.directives(&west, session.clone()).is_err());
     world.renew(&east, &session, renew).await.unwrap();
-    assert!(world.api.directives(&east, session.clone()).is_ok());
-    world.api.end_session(&east, session).await.unwrap();
+    assert!(world.service.directives(&east, session.clone()).is_ok());
+    world.service.end_session(&east, session).await.unwrap();
 }

@@ -46,7 +46,7 @@ struct State {
     index: u64,
     started: bool,
     quorum_lost: Option<Millis>,
-    commit_takes: Duration,
+    commit_delay: Duration,
     in_flight: InFlight,
     handler: Option<Arc<dyn ForwardHandler>>,
     peers: BTreeMap<u64, Arc<SoloLog>>,
@@ -86,7 +86,7 @@ impl SoloLog {
 
     /// Sets the delay between appending a command and applying it.
     pub fn set_commit_delay(&self, span: Duration) {
-        self.state().commit_takes = span;
+        self.state().commit_delay = span;
     }
 
     /// Replaces the state machine, as replication would.
@@ -139,15 +139,15 @@ impl ReplicatedLog for SoloLog {
         let Proposal { actor, via, request, command } = proposal;
         let stamp = self.stamp();
         let entry = Arc::new(Entry { stamp, actor, via, request, command });
-        let (number, commit_takes) = {
+        let (number, commit_delay) = {
             let mut state = self.state();
             let number = *self.appended.borrow() + 1;
             state.in_flight.insert(number, entry.clone());
             self.appended.send_replace(number);
-            (number, state.commit_takes)
+            (number, state.commit_delay)
         };
-        if !commit_takes.is_zero() {
-            tokio::time::sleep(commit_takes).await;
+        if !commit_delay.is_zero() {
+            tokio::time::sleep(commit_delay).await;
         }
         let (index, answer, changed) = {
             let mut state = self.state();

@@ -1,7 +1,7 @@
 //! Test fixture: a cluster on one node, with users, workers and a manual clock.
 
 use super::solo_log::SoloLog;
-use crate::service::{Api, ApiDeps, KnownVersions, PeerAddress};
+use crate::service::{Service, ServiceDeps, KnownVersions, PeerAddress};
 use crate::caller::Caller;
 use crate::drivers::{DeliveryError, NotificationSender, redacted_destination};
 use crate::history::ReportHistory;
@@ -78,7 +78,7 @@ pub(crate) fn config() -> ClusterConfig {
 }
 
 pub(crate) struct World {
-    pub api: Api,
+    pub service: Service,
     pub log: Arc<SoloLog>,
     pub clock: Arc<ManualClock>,
     pub router: Router,
@@ -158,7 +158,7 @@ impl World {
         let metrics = Metrics::new();
         let history = Arc::new(ReportHistory::open(platform.disk.clone(), u64::MAX).unwrap());
         let notification_sender = Arc::new(FakeSender::default());
-        let api = Api::new(ApiDeps {
+        let service = Service::new(ServiceDeps {
             log: log.clone(),
             platform: platform.clone(),
             region: region.into(),
@@ -172,10 +172,10 @@ impl World {
             metrics: metrics.clone(),
             notification_sender: notification_sender.clone(),
         });
-        log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
+        log.set_forward_handler(Arc::new(PeerHandler(service.clone())));
         let stop = CancellationToken::new();
-        let router = dispatcher(api.clone(), Limiter::new(per_second), stop.clone()).router;
-        Self { api, log, clock, router, metrics, stop, notification_sender, config: config() }
+        let router = dispatcher(service.clone(), Limiter::new(per_second), stop.clone()).router;
+        Self { service, log, clock, router, metrics, stop, notification_sender, config: config() }
     }
 
     /// Creates node 1 of a three-node cluster, initialized by eve. The other nodes do not run.

@@ -53,7 +53,7 @@ impl Advice<'_> {
         {
             return None;
         }
-        let (cause, next) = self.cause_and_next();
+        let (cause, next) = self.cause_and_next_step();
         Some(format!("{} has no holder: {cause}; {next}", scope.id))
     }
 
@@ -65,14 +65,14 @@ impl Advice<'_> {
             .filter(|_| id.tier == Tier::Warm && machine.is_quarantined(assigned))?;
         let next = match policy.members.len() {
             1 => "they resume once it has been right for a minute".to_owned(),
-            _ => format!("to move the scope, {}", self.command_elsewhere()),
+            _ => format!("to move the scope, {}", self.move_elsewhere_advice()),
         };
         Some(format!(
             "readers of {id} get no new candles, because the clock in {assigned} is in quarantine; {next}"
         ))
     }
 
-    fn cause_and_next(&self) -> (String, String) {
+    fn cause_and_next_step(&self) -> (String, String) {
         let Self { machine, scope, .. } = *self;
         let (region, watch) =
             (&scope.assigned, "follow it: cryptorun replication watch".to_owned());
@@ -90,7 +90,7 @@ impl Advice<'_> {
             return (cause, next.to_owned());
         }
         let Some((session, report)) = machine.sink_of(region, &scope.id) else {
-            return self.without_worker();
+            return self.missing_worker_advice();
         };
         if scope.reservation.is_some() || machine.is_eligible_for_regrant(scope, session) {
             return (format!("it is being granted in {region}"), watch);
@@ -105,10 +105,10 @@ impl Advice<'_> {
             return (cause, self.command(region));
         }
         let cause = format!("the copy in {region} ends at record {} and is behind", report.end.seq);
-        (cause, self.command_elsewhere())
+        (cause, self.move_elsewhere_advice())
     }
 
-    fn without_worker(&self) -> (String, String) {
+    fn missing_worker_advice(&self) -> (String, String) {
         let Self { machine, scope, .. } = *self;
         let region = &scope.assigned;
         let is_application = scope.id.is_application();
@@ -141,7 +141,7 @@ impl Advice<'_> {
             Some(_) if suggest_move(machine, scope).is_some() => {
                 "the controller is requesting a failover: cryptorun replication watch".to_owned()
             }
-            Some(_) => self.command_elsewhere(),
+            Some(_) => self.move_elsewhere_advice(),
         };
         (cause, next)
     }
@@ -201,22 +201,22 @@ impl Advice<'_> {
     }
 
     /// Returns the command that moves the scope to another region, or that explains why none can.
-    fn command_elsewhere(&self) -> String {
+    fn move_elsewhere_advice(&self) -> String {
         let (members, assigned) = (&self.scope.policy.members, &self.scope.assigned);
         let others = || members.iter().filter(|region| *region != assigned);
-        let open = others().chain([assigned]).find(|to| self.open_command(to).is_some());
+        let open = others().chain([assigned]).find(|to| self.allowed_move_command(to).is_some());
         self.command(open.or_else(|| others().next()).unwrap_or(assigned))
     }
 
     fn command(&self, to: &RegionName) -> String {
         let id = &self.scope.id;
-        match self.open_command(to) {
+        match self.allowed_move_command(to) {
             Some(command) => format!("run: {command}"),
             None => format!("run: cryptorun replication explain --tier {id} --target {to}"),
         }
     }
 
-    fn open_command(&self, to: &RegionName) -> Option<String> {
+    fn allowed_move_command(&self, to: &RegionName) -> Option<String> {
         explain(self.machine, &self.scope.id, to, self.caller.cloned()).ok()?.command
     }
 }
