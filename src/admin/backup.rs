@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The options of `backup`.
 #[derive(Clone, Debug, Args)]
 pub struct BackupArgs {
     /// The worker's settings file

@@ -29,7 +29,6 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// The options of `console`.
 #[derive(Clone, Debug, Args)]
 pub struct ConsoleArgs {
     /// Port on 127.0.0.1 [default: any free port]

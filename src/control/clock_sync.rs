@@ -13,12 +13,12 @@ use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Time daemons that slew the clock need minutes to take effect.
+/// The minimum time between two corrections. Time daemons that slew the clock need minutes to take effect.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
-/// The program may have to wait for its time servers.
+/// The timeout of the `set_clock` program, which may have to wait for its time servers.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs `program` whenever this region's clock is wrong, at most every ten minutes. Returns if it is empty.
+/// Runs `program` whenever this region's clock is wrong, at most every ten minutes. Does nothing without a program.
 pub async fn run(service: Service, program: Vec<String>) {
     let mut last: Option<BootTime> = None;
     while !program.is_empty() {

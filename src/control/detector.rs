@@ -32,11 +32,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use unsent::UnsentReports;
 
-/// How often others are probed, and the shortest time between two reports.
+/// How often the other nodes are probed, and the shortest time between two reports.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two reports while nothing changes.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Workers renew more often, so a state without a newer entry has fallen behind.
+/// If the last applied entry is older than this, this node has fallen behind, because workers renew more often.
 const CURRENT_STATE_AGE_MAX: Millis = Millis::secs(5);
 /// A proposal that takes longer is abandoned, because the next report replaces it.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -138,7 +138,7 @@ fn build_report(
         .filter(|session| session.region == *own)
         .map(|session| (session, machine.now().log.since(session.renewed_at)))
         .collect();
-    // A node that the leader does not reach has only old reports of its workers, whose feeds may be back.
+    // A node that has fallen behind has only old worker reports, so it must not report their feeds as down.
     let is_current = wall.since(machine.now().wall) <= CURRENT_STATE_AGE_MAX;
     let mut feeds = workers::best_feeds(&workers);
     feeds.retain(|_, feed| feed.live || is_current);

@@ -238,7 +238,7 @@ impl ReportHistory {
             self.disk.open(&path, if exists { OpenMode::Write } else { OpenMode::Create })?;
         let mut end = file.len()?;
         if end > 0 {
-            // A line cut off by a crash must not swallow the next one.
+            // Start a new line, in case a crash truncated the last one.
             file.write_at(b"\n", end)?;
             end += 1;
         }

@@ -41,7 +41,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// Well above the largest body that any request needs.
+/// The size limit of a request body, well above what any valid request needs.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// The OpenAPI document that the node serves. `tests/openapi.rs` keeps it up to date.

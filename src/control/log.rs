@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The number of reachable and of all voters.
+/// The number of reachable voters, and the total number of voters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Voters {
     /// Voters that respond to the leader or, on a follower, that have recently reported through the log.
@@ -124,11 +124,9 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     async fn promote(&self, node: u64) -> Result<(), MemberError>;
     /// Replaces voter `old` with the caught-up learner `new` in one membership change.
     async fn replace(&self, old: u64, new: u64) -> Result<(), MemberError>;
-    /// Removes a member.
     async fn remove(&self, node: u64) -> Result<(), MemberError>;
     /// Completes a membership change that an earlier leader left unfinished. Returns whether there was one.
     async fn finish_membership_change(&self) -> Result<bool, MemberError>;
-    /// Writes a snapshot now.
     async fn snapshot(&self) -> Result<(), MemberError>;
     /// Sends a request to another node's [`ForwardHandler`].
     async fn forward(&self, to: u64, body: Bytes, ttl: Duration) -> Result<Bytes, CallError>;

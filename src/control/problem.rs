@@ -27,12 +27,10 @@ pub enum ApiError {
     /// Access is denied for a reason other than a missing role.
     #[error("{0}")]
     Forbidden (String),
-    /// The request is malformed or invalid.
     #[error("{0}")]
     BadRequest (String),
     #[error("{0}")]
     NotFound(String),
-    /// The request conflicts with the current state.
     #[error("{0}")]
     Conflict (String),
     /// Only the leader serves this request, and another node is the leader.
@@ -50,19 +48,16 @@ pub enum ApiError {
         /// The path and query to redirect to.
         path: String,
     },
-    /// No leader is known. Nothing was changed.
     #[error("no leader is known to this node; nothing was changed")]
     NoLeader,
     /// The leader's disk is full. Nothing was changed.
     #[error("{0}; nothing was changed")]
     NoSpace (String),
-    /// Too many proposals are pending. Nothing was changed.
     #[error("too many requests are waiting; nothing was changed")]
     Overloaded,
     /// The caller exceeded its rate limit. Nothing was changed.
     #[error("more than {per_second} requests a second; nothing was changed")]
     RateLimited { per_second: u32 },
-    /// The request body exceeds the size limit.
     #[error("the body is larger than {max} bytes")]
     TooLarge { max: usize },
     /// The command may or may not have been committed.
@@ -71,7 +66,6 @@ pub enum ApiError {
     /// This node cannot serve the request yet, for example because no quorum confirmed the read.
     #[error("{0}")]
     NotReady (String),
-    /// This node is shutting down.
     #[error("this node is stopping; nothing was changed")]
     Stopping,
     #[error("{0}")]
@@ -175,7 +169,6 @@ impl ApiError {
         }
     }
 
-    /// Returns the HTTP status code.
     pub fn status(&self) -> u16 {
         match self {
             Self::Refused(refusal) => refusal_status(refusal),

@@ -11,7 +11,7 @@ use cryptorun_core::model::record::Record;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::io;
 
-/// Every day's file has a full snapshot.
+/// How far before a window to search for a full snapshot. Every day's file has one.
 const LOOK_BACK: Millis = Millis::mins(24 * 60);
 /// How long after a window's end to search for late reports, which arrive only once the quorum is back.
 const LATE_REPORT_HORIZON: Millis = Millis::mins(24 * 60);

@@ -37,7 +37,6 @@ use tokio_util::sync::CancellationToken;
 /// The reason why a node failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeStartError {
-    /// The certificate, key or CA file is unusable.
     #[error("the node's certificate cannot be used")]
     Tls(#[from] TlsError),
     /// The certificate belongs to another identity than the one in the settings.
@@ -51,7 +50,6 @@ pub enum NodeStartError {
     Store { path: PathBuf, source: cryptorun_raft::state_store::StateStoreError },
     #[error("cannot open the Raft log")]
     Raft(#[from] cryptorun_raft::RaftStartError),
-    /// A listening port cannot be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
     /// The HTTPS client for notification drivers cannot be created.

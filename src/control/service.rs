@@ -1,4 +1,4 @@
-//! The admin API's operations, independent of HTTP and TLS. The HTTP handlers and the simulator both call them.
+//! The service layer: the admin API's operations, independent of HTTP and TLS. The HTTP handlers and the simulator both call them.
 //!
 //! An operation takes a [`Caller`] with a verified certificate, and either reads the state machine or proposes a
 //! command. A successful response reflects committed state, and an unknown outcome is reported as unknown. This module
@@ -53,7 +53,7 @@ use cryptorun_platform::tls::TlsStore;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Handle to the admin API's operations. Cheap to clone.
+/// Runs the admin API's operations on one node. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
     deps: Arc<ServiceDeps>,
@@ -70,6 +70,7 @@ pub(crate) struct LocalState {
     pub expiries: Expiries,
 }
 
+/// The components and settings from which a [`Service`] is built.
 pub struct ServiceDeps {
     pub log: Arc<dyn ReplicatedLog>,
     pub platform: Platform,

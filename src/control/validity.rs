@@ -16,7 +16,7 @@ use cryptorun_platform::clock::{BootTime, Clock};
 use std::sync::{Mutex};
 use std::time::Duration;
 
-/// One reading of the leader's time serves all watchers for this long.
+/// How long a reading of the leader's time is reused for all watchers before it is requested again.
 const READING_MAX_AGE: Duration = Duration::from_secs(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 

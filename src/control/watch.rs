@@ -123,7 +123,7 @@ impl LeaseWatch {
         self.0.checked_index.subscribe()
     }
 
-    /// Returns the clock that the validity of leases is counted on.
+    /// Returns the clock by which the remaining validity of leases is computed.
     pub fn clock(&self) -> &LogClock {
         &self.0.clock
     }

@@ -1,7 +1,7 @@
 //! Gives each identity of a deployment a certificate, or a signing request for the user's own CA.
 //!
-//! Invariants: an existing CA key is never replaced, and nothing is revoked or deleted without `--prune`, except
-//! further certificates of a key that was revoked already.
+//! Invariants: an existing CA key is never replaced, and nothing is revoked or deleted without `--prune`. The one
+//! exception is that revoking a certificate also revokes the other certificates for its key.
 
 use super::bundles::{Bundles, Identity};
 use super::file::CertificateSettings;

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A probe that takes longer has failed; the largest round trip that is meant to work is 300 ms.
+/// A probe that takes longer has failed; the longest supported round trip is 300 ms.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The probe state of each other node, by node id.

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Two hours at one report per second.
+/// The buffer limit per node: two hours at one report per second.
 const MAX_BUFFERED: usize = 7200;
 /// Reports per request. Each is about 1 KB.
 const BATCH_SIZE: usize = 100;

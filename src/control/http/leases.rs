@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Used until the cluster is initialized and has timings.
+/// The time between `progress` events until the cluster is initialized and has its own timings.
 const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of events buffered for a slow reader. Further changes wait in the [`LeaseWatch`].
@@ -89,7 +89,7 @@ async fn follow(service: &Service, mut from: u64, tx: &mpsc::Sender<QueuedEvent>
     }
 }
 
-/// Returns false when the reader is gone.
+/// Sends the changes after index `from` and advances it. Returns false if the client has disconnected.
 async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<QueuedEvent>) -> bool {
     match leases.start(Some(*from)) {
         WatchStart::Changes(changes) => {

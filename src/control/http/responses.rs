@@ -19,7 +19,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longer than any ordinary operation. Cluster operations and history replays get the long timeout.
+/// The time limit of a request. Cluster operations and history replays get [`LONG_RESPONSE_TIMEOUT`] instead.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 

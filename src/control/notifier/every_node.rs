@@ -78,8 +78,8 @@ pub(crate) async fn deliver_everywhere(
     [(service.region().clone(), own)].into_iter().chain(others).collect()
 }
 
-/// Describes the failures, naming the regions unless all have the same. `unavailable` is the cause for a node that
-/// could not be asked, if that counts as a failure.
+/// Describes the failed deliveries by region, or once if all failed alike. An unavailable node counts as a failure
+/// only if `unavailable` gives its cause.
 pub(crate) fn failures(
     results: &[(RegionName, NodeResult)],
     unavailable: Option<&str>,

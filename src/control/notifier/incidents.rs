@@ -17,19 +17,19 @@ use std::time::Duration;
 /// An incident ends when it has been gone for this long, so that a gap in the reports does not resolve it.
 const INCIDENT_END_DELAY: Duration = Duration::from_secs(10);
 
-/// Returns whether every incident that pages has its record.
+/// Returns whether every incident of page severity is recorded in the state machine.
 pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
     open_incident_commands(machine, &incidents(machine, &diagnose(machine), local)).is_empty()
 }
 
 #[derive(Default)]
 pub(super) struct IncidentTracker {
-    /// The open records whose incident is not seen any more, and since when.
+    /// For each recorded open incident that is no longer diagnosed, the time at which it disappeared.
     gone_since: BTreeMap<Name, BootTime>,
 }
 
 impl IncidentTracker {
-    /// Brings the records up to date. A failed proposal is repeated by the next call.
+    /// Proposes to open new incidents and to close ended ones. A failed proposal is repeated by the next call.
     pub async fn update(&mut self, service: &Service) {
         let (local, now) = (service.local_view(), service.boot_time());
         let (mut commands, gone) = service.read_machine(|machine, _| {

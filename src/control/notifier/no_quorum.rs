@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval for retries, and for repeating the page to a receiver that forgets it.
+/// The interval for retries, and for repeating the page to a receiver that does not persist alerts.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
-/// A cluster restarts in less time, even if its detection time is shorter.
+/// The minimum time without a quorum before a page. It exceeds a cluster restart, whatever the detection time.
 const PAGE_AFTER_MIN: Millis = Millis::secs(30);
 const RESOLVE_ATTEMPTS: usize = 10;
 

@@ -82,10 +82,10 @@ pub enum PeerReply {
         /// The nodes that have recently probed the responding node.
         hears: Vec<u64>,
     },
-    /// The reports were recorded.
+    /// The late reports were recorded in the history.
     Kept,
     Hello(Hello),
-    /// The node's status.
+    /// The response to a status request.
     Standing {
         standing: Box<NodeStatus>,
         /// The requested state hash, if it is still retained.

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// About half a day of history for three regions.
+/// The size limit of an incident export: about half a day of history for three regions.
 const INCIDENT_BYTES_MAX: usize = 64 << 20;
 
 impl Service {

@@ -10,7 +10,7 @@ use cryptorun_core::wire::{NodeSeen, NodeStatus, Versions};
 use futures_util::future::join_all;
 use std::time::Duration;
 
-/// Allows for three intercontinental round trips.
+/// The timeout of a query to another node. It allows for three intercontinental round trips.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The reason why a node's status or certificates are unavailable.

@@ -22,7 +22,7 @@ use cryptorun_core::wire::{
     Accepted, DryRun, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
 };
 
-/// Long enough for a sentence or two.
+/// Limits the reason that a user gives for a request to a sentence or two.
 const REASON_BYTES_MAX: usize = 500;
 
 /// A promotion request with its scope and region names resolved.
@@ -256,7 +256,7 @@ fn check_plan_hash(named: &str, current: Hash) -> ApiResult<Hash> {
     Err(Refusal::PlanChanged { named: named.to_owned(), current: current.short() }.into())
 }
 
-/// Rejects a blank or overlong reason for the action `what`.
+/// Rejects a blank or overlong reason for `action`.
 pub(super) fn check_required_reason(reason: &str, action: &str) -> ApiResult<()> {
     check_reason_length(Some(reason))?;
     if reason.trim().is_empty() {

@@ -267,7 +267,7 @@ fn assignment_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> O
     is_newer.then(|| Assignment::of(machine, &caller.spiffe.region.as_str().into()))?
 }
 
-/// An application is sent neither users nor symbols.
+/// Returns whether the caller is a worker. Applications receive neither the user table nor the symbols.
 fn is_worker(caller: &Caller) -> bool {
     matches!(caller.actor, Actor::Worker(_))
 }

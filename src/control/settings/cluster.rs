@@ -23,7 +23,7 @@ use std::str::FromStr;
 const FSYNC_LATENCY: Millis = Millis(5);
 /// A shorter detection time would mistake an election for a lost region.
 const DETECTION_MIN: Millis = Millis::secs(5);
-/// Must span two reports, or every report would be stale half of the time.
+/// `limits.report_fresh` must span two reports, or every report would be stale half of the time.
 const REPORT_FRESH_MIN: Millis = Millis::secs(2);
 /// Audit entries must be retained for two years.
 const AUDIT_KEPT_MIN: Millis = Millis::days(730);

@@ -59,9 +59,9 @@ pub struct PeerSettings {
     pub relay: bool,
 }
 
-/// Enough for 90 days: three regions record about 40 MB a day.
+/// The default size limit of the history. It is enough for 90 days: three regions record about 40 MB a day.
 const HISTORY_BYTES_MAX: u64 = 4 << 30;
-/// Leaves room for scripts. A worker renews at most twice a second.
+/// The default rate limit per identity. A worker renews at most twice a second, and the rest is for scripts.
 const REQUESTS_PER_SECOND: u32 = 200;
 /// The default folder for driver programs, which only the host's administrator can write to.
 const DEFAULT_PROGRAMS_DIR: &str = "/etc/cryptorun";

@@ -146,7 +146,7 @@ impl Advice<'_> {
         (cause, next)
     }
 
-    /// Returns whether a region's workers report, and none of them keeps the scope.
+    /// Returns whether a region's workers report, and none of them is configured for the scope.
     fn is_unconfigured(&self, region: &RegionName) -> bool {
         let sessions = self.machine.live_workers();
         let mut own = sessions.filter(|it| it.region == *region && it.renew_seq > 0).peekable();

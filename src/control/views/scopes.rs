@@ -196,7 +196,7 @@ pub struct CandidateCache(Mutex<(u64, BTreeMap<CacheKey, Vec<Candidate>>)>);
 
 type CacheKey = (ScopeId, Option<OperatorId>);
 
-/// Enough for all scopes and a handful of users.
+/// The size limit of the [`CandidateCache`]: enough for all scopes and a handful of users.
 const CACHE_ENTRIES_MAX: usize = 256;
 
 impl CandidateCache {
