@@ -12,6 +12,7 @@ use crate::codec::{self, RaftCodecError};
 use crate::error::RaftStartError;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_platform::disk::Disk;
+use cryptorun_platform::lock;
 use cryptorun_platform::segments::{
     LogOffset, Owner, Replay, SegmentRecord, SegmentedLog, Settings, WriterMode,
 };
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 const KIND: u8 = 1;
 const VERSION: u16 = 1;
@@ -69,25 +70,18 @@ impl AuditLog {
         let mut settings = Settings::new(owner);
         settings.segment_bytes = segment_bytes.unwrap_or(SEGMENT_BYTES);
         settings.replay = Replay::Newest;
-        let display_path = disk.display_path(dir);
+        let path = disk.display_path(dir);
         let mut state = State::default();
         let mut bad = None;
-        let log =
-            SegmentedLog::open_with(disk, dir, settings, driver, |record| {
-                match decode_seq(&record.body) {
-                    Ok(seq) => state.record_replayed(seq, record.at),
-                    Err(source) => bad = bad.take().or(Some((record.at, source))),
-                }
-            })?;
-        match bad {
-            None => Ok(Self { log, state: Arc::new(Mutex::new(state)) }),
-            Some((at, source)) => Err(RaftStartError::Undecodable {
-                path: display_path,
-                segment: at.segment,
-                offset: at.offset,
-                source,
-            }),
+        let replay = |record: SegmentRecord| match decode_seq(&record.body) {
+            Ok(seq) => state.record_replayed(seq, record.at),
+            Err(source) => bad = bad.take().or(Some((record.at, source))),
+        };
+        let log = SegmentedLog::open_with(disk, dir, settings, driver, replay)?;
+        if let Some((LogOffset { segment, offset }, source)) = bad {
+            return Err(RaftStartError::Undecodable { path, segment, offset, source });
         }
+        Ok(Self { log, state: Arc::new(Mutex::new(state)) })
     }
 
     /// Returns the underlying segment log, for monitoring and closing.
@@ -97,12 +91,12 @@ impl AuditLog {
 
     /// Returns the sequence number of the last entry that has no gap before it.
     pub fn last(&self) -> u64 {
-        self.state().last
+        lock(&self.state).last
     }
 
     /// Adds entries in any order, skipping those that the log already has.
     pub fn put(&self, entries: impl IntoIterator<Item = AuditEntry>) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         for entry in entries {
             if entry.seq > state.last
                 && (state.buffered.len() < BUFFERED_MAX || entry.seq == state.last + 1)
@@ -117,7 +111,7 @@ impl AuditLog {
 
     /// Records that the cluster has pruned all entries up to and including this sequence number.
     pub fn mark_pruned_through(&self, pruned_through: u64) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.pruned_through = state.pruned_through.max(pruned_through);
         state.last = state.last.max(pruned_through);
     }
@@ -128,7 +122,7 @@ impl AuditLog {
     /// The disk failed. The next call removes the remaining segments.
     pub fn remove_pruned_segments(&self) -> io::Result<u64> {
         let kept_from = {
-            let state = self.state();
+            let state = lock(&self.state);
             let place = state.offsets.range(..=state.pruned_through + 1).next_back();
             place.map_or(0, |(_, at)| at.segment)
         };
@@ -137,14 +131,14 @@ impl AuditLog {
         }
         let removed = self.log.remove_segments_below(kept_from);
         let first = self.log.first_segment();
-        self.state().offsets.retain(|_, at| at.segment >= first);
+        lock(&self.state).offsets.retain(|_, at| at.segment >= first);
         removed
     }
 
     /// Returns the missing sequence numbers: up to the first buffered entry or, if there is none, through `head`, the
     /// state machine's last audit entry.
     pub fn missing(&self, head: u64) -> Option<Range<u64>> {
-        let state = self.state();
+        let state = lock(&self.state);
         let next = state.buffered.keys().next().copied().unwrap_or(head + 1);
         (state.last + 1 < next).then(|| state.last + 1..next)
     }
@@ -158,7 +152,7 @@ impl AuditLog {
     /// Reads up to `max` entries, starting at sequence number `from`. Blocks on disk I/O.
     pub fn read(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {
         let (mut at, last) = {
-            let state = self.state();
+            let state = lock(&self.state);
             let from = from.max(state.first);
             let place = state.offsets.range(..=from).next_back();
             (place.map_or(LogOffset::default(), |(_, at)| *at), state.last)
@@ -172,7 +166,7 @@ impl AuditLog {
             for SegmentRecord { at, body, .. } in records {
                 let entry = decode(&body).map_err(io::Error::other)?;
                 if entry.seq.is_multiple_of(INDEX_STRIDE) {
-                    self.state().offsets.insert(entry.seq, at);
+                    lock(&self.state).offsets.insert(entry.seq, at);
                 }
                 if entry.seq >= from && entry.seq <= last {
                     entries.push(entry);
@@ -188,7 +182,7 @@ impl AuditLog {
 
     fn append(&self, state: &mut State, entry: &AuditEntry) {
         let seq = entry.seq;
-        let Ok(body) = encode(entry) else {
+        let Ok(body) = frame::frame(FrameKind::Audit, VERSION, |out| codec::put(out, entry)) else {
             unreachable!("cannot encode an audit entry");
         };
         let fill = |out: &mut Vec<u8>| out.extend_from_slice(&body);
@@ -207,10 +201,6 @@ impl AuditLog {
             state.first = seq;
         }
         state.last = seq;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
     }
 }
 
@@ -234,10 +224,6 @@ impl State {
     }
 }
 
-fn encode(entry: &AuditEntry) -> Result<Vec<u8>, RaftCodecError> {
-    frame::frame(FrameKind::Audit, VERSION, |out| codec::put(out, entry))
-}
-
 fn decode(bytes: &[u8]) -> Result<AuditEntry, RaftCodecError> {
     codec::get(frame::open(bytes, FrameKind::Audit, VERSION)?)
 }
@@ -245,10 +231,6 @@ fn decode(bytes: &[u8]) -> Result<AuditEntry, RaftCodecError> {
 /// Decodes only the sequence number, which is the first field of an encoded entry.
 fn decode_seq(bytes: &[u8]) -> Result<u64, RaftCodecError> {
     FieldReader(frame::open(bytes, FrameKind::Audit, VERSION)?).u64()
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use cryptorun_core::machine::diagnose::{CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, CLOC
 use cryptorun_core::types::clock_offset::Offset;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A clock whose wall time is the host's, unless a majority of the nodes contradicts it. It is then their median.
@@ -40,7 +41,7 @@ impl ClusterClock {
     /// Sets the other nodes of the cluster. If the cluster has already diagnosed this host's clock as wrong, the
     /// peers that have answered since the start are enough to outvote it.
     pub fn set_peers(&self, nodes: &[u64], is_diagnosed: bool) {
-        let mut peers = self.peers();
+        let mut peers = lock(&self.peers);
         peers.readings.retain(|node, _| nodes.contains(node));
         let majority = nodes.len().div_ceil(2) + 1;
         peers.majority = if is_diagnosed { majority.min(peers.readings.len()) } else { majority };
@@ -50,7 +51,7 @@ impl ClusterClock {
     pub fn record(&self, node: u64, wall: WallTime, round_trip: Duration) {
         let one_way = Millis::from(round_trip / 2);
         let reading = Reading { wall: wall + one_way, at: self.host.boot(), within_ms: one_way.0 };
-        self.peers().readings.insert(node, reading);
+        lock(&self.peers).readings.insert(node, reading);
     }
 
     /// Returns whether this host's clock is so far off that its node must not lead.
@@ -62,13 +63,13 @@ impl ClusterClock {
     /// [`Self::is_host_wrong`], so that a clock near the limit does not pass leadership back and forth.
     pub fn is_peer_right(&self, node: u64) -> bool {
         let (wall, now) = (self.wall(), self.host.boot());
-        let offset = self.peers().readings.get(&node).map(|it| it.offset(wall, now));
+        let offset = lock(&self.peers).readings.get(&node).map(|it| it.offset(wall, now));
         offset.is_none_or(|it| it.lower_bound_ms() <= CLOCK_WARN_MS)
     }
 
     /// Returns the agreed time minus the host's wall time.
     fn correction(&self, host: WallTime) -> Offset {
-        let (now, peers) = (self.host.boot(), self.peers());
+        let (now, peers) = (self.host.boot(), lock(&self.peers));
         let offsets = peers.readings.values().map(|it| it.offset(host, now));
         let mut offsets: Vec<Offset> =
             offsets.filter(|it| it.lower_bound_ms() > CLOCK_TARGET_MS).collect();
@@ -78,10 +79,6 @@ impl ClusterClock {
             same_side.nth(peers.majority.checked_sub(1)?).copied()
         };
         median(1).or_else(|| median(-1)).unwrap_or_default()
-    }
-
-    fn peers(&self) -> MutexGuard<'_, PeerClocks> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,38 +11,24 @@ use cryptorun_platform::decoders::Decoder;
 use cryptorun_platform::random::SeededRandom;
 
 pub const ALL: &[(&str, Decoder)] = &[
-    ("raft_command", |bytes| decode_raw_and_framed(FrameKind::Command, bytes, read_command)),
-    ("raft_record", |bytes| decode_raw_and_framed(FrameKind::Record, bytes, read_record)),
-    ("raft_snapshot", |bytes| {
-        decode_raw_and_framed(FrameKind::Snapshot, bytes, |b| discard(snapshot::decode(b)))
-    }),
-    ("raft_standing", |bytes| {
-        decode_raw_and_framed(FrameKind::StoreMeta, bytes, |b| {
-            discard(snapshot::decode_applied_state(b))
-        })
-    }),
-    ("raft_audit", |bytes| decode_raw_and_framed(FrameKind::Audit, bytes, read_audit)),
+    ("raft_command", |bytes| fuzz(FrameKind::Command, bytes, read_command)),
+    ("raft_record", |bytes| fuzz(FrameKind::Record, bytes, read_record)),
+    ("raft_snapshot", |bytes| fuzz(FrameKind::Snapshot, bytes, snapshot::decode)),
+    ("raft_standing", |bytes| fuzz(FrameKind::StoreMeta, bytes, snapshot::decode_applied_state)),
+    ("raft_audit", |bytes| fuzz(FrameKind::Audit, bytes, read_audit)),
     ("raft_log", raft_log),
-    ("raft_append", |bytes| {
-        decode_raw_and_framed(FrameKind::AppendRequest, bytes, |b| discard(rpc::decode_append(b)))
-    }),
+    ("raft_append", |bytes| fuzz(FrameKind::AppendRequest, bytes, rpc::decode_append)),
     ("raft_messages", raft_messages),
     ("raft_envelope", raft_envelope),
 ];
 
 /// Calls `read` on the raw bytes, then on a valid frame that has them as its body.
-fn decode_raw_and_framed(kind: FrameKind, bytes: &[u8], read: fn(&[u8])) {
+fn fuzz<T>(kind: FrameKind, bytes: &[u8], read: fn(&[u8]) -> T) {
     read(bytes);
-    let framed = frame::frame(kind, 1, |out| {
-        out.extend_from_slice(bytes);
-        Ok(())
-    });
-    if let Ok(framed) = framed {
+    if let Ok(framed) = frame::wrap(kind, 1, bytes) {
         read(&framed);
     }
 }
-
-fn discard<T>(_read: Result<T, RaftCodecError>) {}
 
 fn read_command(bytes: &[u8]) {
     if let Ok(entry) = command::decode(bytes) {
@@ -58,9 +44,8 @@ fn read_record(bytes: &[u8]) {
     }
 }
 
-fn read_audit(bytes: &[u8]) {
-    let body = frame::open(bytes, FrameKind::Audit, 1);
-    discard(body.and_then(codec::get::<AuditEntry>));
+fn read_audit(bytes: &[u8]) -> Result<AuditEntry, RaftCodecError> {
+    codec::get(frame::open(bytes, FrameKind::Audit, 1)?)
 }
 
 fn raft_log(bytes: &[u8]) {
@@ -73,59 +58,27 @@ fn raft_log(bytes: &[u8]) {
     };
     read(bytes);
     let Some((first, body)) = bytes.split_first() else { return };
-    let kinds = [
-        FrameKind::LogVote,
-        FrameKind::LogAppend,
-        FrameKind::LogTruncate,
-        FrameKind::LogPurge,
-        FrameKind::LogCommitted,
-        FrameKind::LogDisk,
-        FrameKind::LogPeer,
-    ];
-    decode_raw_and_framed(kinds[usize::from(*first) % kinds.len()], body, read);
+    let kinds = log::RECORD_KINDS;
+    fuzz(kinds[usize::from(*first) % kinds.len()], body, read);
 }
 
 /// Uses the first byte to select the message type, and decodes the rest as that message.
 fn raft_messages(bytes: &[u8]) {
     let Some((first, body)) = bytes.split_first() else { return };
-    decode_raw_and_framed(FrameKind::Progress, body, |b| discard(rpc::decode_progress(b)));
+    fuzz(FrameKind::Progress, body, rpc::decode_progress);
     match first % 12 {
-        0 => decode_raw_and_framed(FrameKind::AppendResponse, body, |b| {
-            discard(rpc::decode_append_reply(b))
-        }),
-        1 => decode_raw_and_framed(FrameKind::VoteRequest, body, |b| {
-            discard(rpc::decode_vote_request(b))
-        }),
-        2 => decode_raw_and_framed(FrameKind::VoteResponse, body, |b| {
-            discard(rpc::decode_vote_reply(b))
-        }),
-        3 => {
-            decode_raw_and_framed(FrameKind::SnapshotChunk, body, |b| discard(rpc::decode_chunk(b)))
-        }
-        4 => decode_raw_and_framed(FrameKind::SnapshotChunkResponse, body, |b| {
-            discard(rpc::decode_chunk_reply(b))
-        }),
-        5 => decode_raw_and_framed(FrameKind::TransferLeader, body, |b| {
-            discard(rpc::decode_transfer(b))
-        }),
-        6 => decode_raw_and_framed(FrameKind::TransferLeaderResponse, body, |b| {
-            discard(rpc::decode_transfer_reply(b))
-        }),
-        7 => decode_raw_and_framed(FrameKind::ReadIndex, body, |b| {
-            discard(rpc::decode_read_index(b))
-        }),
-        8 => decode_raw_and_framed(FrameKind::ReadIndexResponse, body, |b| {
-            discard(rpc::decode_read_index_reply(b))
-        }),
-        9 => decode_raw_and_framed(FrameKind::AuditFetch, body, |b| {
-            discard(rpc::decode_audit_fetch(b))
-        }),
-        10 => decode_raw_and_framed(FrameKind::AuditFetchResponse, body, |b| {
-            discard(rpc::decode_audit_entries(b))
-        }),
-        _ => decode_raw_and_framed(FrameKind::Forward, body, |b| {
-            discard(rpc::decode_opaque(b, FrameKind::Forward).map(drop))
-        }),
+        0 => fuzz(FrameKind::AppendResponse, body, rpc::decode_append_reply),
+        1 => fuzz(FrameKind::VoteRequest, body, rpc::decode_vote_request),
+        2 => fuzz(FrameKind::VoteResponse, body, rpc::decode_vote_reply),
+        3 => fuzz(FrameKind::SnapshotChunk, body, rpc::decode_chunk),
+        4 => fuzz(FrameKind::SnapshotChunkResponse, body, rpc::decode_chunk_reply),
+        5 => fuzz(FrameKind::TransferLeader, body, rpc::decode_transfer),
+        6 => fuzz(FrameKind::TransferLeaderResponse, body, rpc::decode_transfer_reply),
+        7 => fuzz(FrameKind::ReadIndex, body, rpc::decode_read_index),
+        8 => fuzz(FrameKind::ReadIndexResponse, body, rpc::decode_read_index_reply),
+        9 => fuzz(FrameKind::AuditFetch, body, rpc::decode_audit_fetch),
+        10 => fuzz(FrameKind::AuditFetchResponse, body, rpc::decode_audit_entries),
+        _ => fuzz(FrameKind::Forward, body, |b| rpc::decode_opaque(b, FrameKind::Forward).is_ok()),
     }
 }
 

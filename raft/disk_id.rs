@@ -10,7 +10,7 @@
 
 use crate::types::Membership;
 use async_trait::async_trait;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cryptorun_platform::net::{CallError, Duplex, Peers};
 use cryptorun_platform::random::Random;
 use std::collections::BTreeMap;
@@ -90,17 +90,10 @@ impl MemberDisks {
     /// Prefixes `body` with this node's disk id and that of member `to`.
     pub fn add_envelope(&self, to: u64, body: &[u8]) -> Bytes {
         let mut message = BytesMut::with_capacity(ENVELOPE_BYTES + body.len());
-        message.put_slice(&self.envelope(to));
+        message.put_u64(self.own.0);
+        message.put_u64(self.of(to).map_or(0, DiskId::number));
         message.put_slice(body);
         message.freeze()
-    }
-
-    fn envelope(&self, to: u64) -> [u8; ENVELOPE_BYTES] {
-        let mut bytes = [0; ENVELOPE_BYTES];
-        bytes[..8].copy_from_slice(&self.own.0.to_be_bytes());
-        let meant = self.of(to).map_or(0, DiskId::number);
-        bytes[8..].copy_from_slice(&meant.to_be_bytes());
-        bytes
     }
 
     /// Checks the disk ids in a message from `node`, and returns the body.
@@ -108,19 +101,13 @@ impl MemberDisks {
         if message.len() < ENVELOPE_BYTES {
             return Err(WrongDisk::NoEnvelope);
         }
-        let body = message.split_off(ENVELOPE_BYTES);
-        let number = |at: usize| {
-            let mut bytes = [0; 8];
-            bytes.copy_from_slice(&message[at..at + 8]);
-            u64::from_be_bytes(bytes)
-        };
-        let shown = DiskId::new(number(0)).ok_or(WrongDisk::NoEnvelope)?;
+        let shown = DiskId::new(message.get_u64()).ok_or(WrongDisk::NoEnvelope)?;
         if let Some(joined) = self.of(node).filter(|joined| *joined != shown) {
             return Err(WrongDisk::Sender { node, shown, joined });
         }
-        match DiskId::new(number(8)) {
+        match DiskId::new(message.get_u64()) {
             Some(meant) if meant != self.own => Err(WrongDisk::Receiver { own: self.own, meant }),
-            _ => Ok(body),
+            _ => Ok(message),
         }
     }
 }
@@ -145,11 +132,8 @@ impl Peers for DiskPeers {
 
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let duplex = self.peers.stream(to, kind).await?;
-        duplex
-            .tx
-            .send(self.disks.add_envelope(to, &[]))
-            .await
-            .map_err(|_| CallError::Unreachable)?;
+        let envelope = self.disks.add_envelope(to, &[]);
+        duplex.tx.send(envelope).await.map_err(|_| CallError::Unreachable)?;
         Ok(duplex)
     }
 }

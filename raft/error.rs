@@ -1,5 +1,7 @@
 //! Error types of the Raft node, with variants grouped by what the caller does next.
 
+use crate::codec::RaftCodecError;
+use crate::disk_id::DiskId;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{ApproveRules, Command, ProposeRules};
 use cryptorun_core::model::config::CLUSTER_VERSION;
@@ -18,7 +20,7 @@ pub enum RaftStartError {
         "{path}: cannot decode segment {segment} at offset {offset}; start the program that wrote it, or \
          a newer one"
     )]
-    Undecodable { path: PathBuf, segment: u64, offset: u64, source: crate::codec::RaftCodecError },
+    Undecodable { path: PathBuf, segment: u64, offset: u64, source: RaftCodecError },
     /// The log has a gap in its entries.
     #[error("{path}: entry {index} is missing from the log; restore this disk from a peer")]
     Hole { path: PathBuf, index: u64 },
@@ -33,7 +35,7 @@ pub enum RaftStartError {
         "node {node} joined with disk {joined}, but this log is from disk {own}; wipe the data folder and \
          add the node under a new number"
     )]
-    OtherDisk { node: u64, own: crate::disk_id::DiskId, joined: crate::disk_id::DiskId },
+    OtherDisk { node: u64, own: DiskId, joined: DiskId },
     /// The cluster version is newer than this program supports.
     #[error(transparent)]
     Outdated(#[from] Outdated),
@@ -99,10 +101,7 @@ impl Outdated {
 impl RaftStartError {
     /// Returns the process exit code.
     pub fn exit_code(&self) -> u8 {
-        match self {
-            Self::Timing(_) => 2,
-            _ => 8,
-        }
+        if matches!(self, Self::Timing(_)) { 2 } else { 8 }
     }
 }
 

@@ -11,7 +11,6 @@
 //! Entries since the last purge are cached in memory, and read from disk only at startup: there are few between
 //! snapshots.
 
-use crate::codec::frame::RaftCodecError;
 use crate::codec::log::{LogRecord, decode_record, last_appended_index, purged_log_id, put_record};
 use crate::disk_id::DiskId;
 use crate::error::RaftStartError;
@@ -19,8 +18,9 @@ use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 use async_trait::async_trait;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::{Disk, SyncMode};
+use cryptorun_platform::lock;
 use cryptorun_platform::segments::{
-    BatchBuffer, Owner, SegmentRecord, SegmentedLog, Settings, WriterMode,
+    BatchBuffer, LogOffset, Owner, SegmentRecord, SegmentedLog, Settings, WriterMode,
 };
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -29,7 +29,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The only segment record kind that this log writes. The frame inside the record identifies its content.
 const KIND: u8 = 1;
@@ -134,22 +134,22 @@ impl LogStore {
 
     /// Returns the disk id, which was assigned when the log was created.
     pub fn disk(&self) -> DiskId {
-        self.memory().disk
+        lock(&self.memory).disk
     }
 
     /// Returns the last saved vote.
     pub(crate) fn vote(&self) -> Option<Vote> {
-        self.memory().vote
+        lock(&self.memory).vote
     }
 
     /// Returns the number of batches that each node's log is known to have synced.
     pub(crate) fn peer_batches(&self) -> BTreeMap<u64, u64> {
-        self.memory().peer_batches.clone()
+        lock(&self.memory).peer_batches.clone()
     }
 
     /// Records the number of batches that a node's log has synced. The record becomes durable with the next sync.
     pub(crate) fn set_peer_batches(&self, node: u64, batches: u64) {
-        let before = self.memory().peer_batches.insert(node, batches);
+        let before = lock(&self.memory).peer_batches.insert(node, batches);
         if before.unwrap_or_default() != batches {
             self.append_unsynced(&LogRecord::Peer { node, batches });
         }
@@ -171,7 +171,7 @@ impl LogStore {
 
     /// Returns the log id at `index`, if that entry is in the log or is the last purged one.
     pub fn log_id(&self, index: u64) -> Option<LogId> {
-        let memory = self.memory();
+        let memory = lock(&self.memory);
         match &memory.purged {
             Some(purged) if purged.index == index => Some(*purged),
             _ => memory.entry(index).map(|cached| cached.entry.log_id),
@@ -180,17 +180,13 @@ impl LogStore {
 
     /// Returns up to [`APPEND_ENTRIES_MAX`] entries, starting at `index`.
     pub fn entries_from(&self, index: u64) -> Vec<LogEntry> {
-        self.memory().range(index, index.saturating_add(APPEND_ENTRIES_MAX))
+        lock(&self.memory).range(index, index.saturating_add(APPEND_ENTRIES_MAX))
     }
 
     /// Returns the ids of the last entry and of the last purged entry.
     pub fn last_and_purged(&self) -> (Option<LogId>, Option<LogId>) {
-        let memory = self.memory();
+        let memory = lock(&self.memory);
         (memory.last(), memory.purged)
-    }
-
-    fn memory(&self) -> MutexGuard<'_, LogCache> {
-        lock(&self.memory)
     }
 
     async fn append_durable(&self, record: &LogRecord) -> io::Result<()> {
@@ -216,10 +212,8 @@ impl LogCache {
 
     /// Returns the index at which `entries` starts.
     fn first(&self) -> u64 {
-        self.entries.front().map_or_else(
-            || self.purged.map_or(0, |id| id.index + 1),
-            |cached| cached.entry.log_id.index,
-        )
+        let first = self.entries.front().map(|cached| cached.entry.log_id.index);
+        first.or(self.purged.map(|id| id.index + 1)).unwrap_or(0)
     }
 
     fn entry(&self, index: u64) -> Option<&CachedEntry> {
@@ -252,14 +246,10 @@ impl LogCache {
             if last_appended_index(&record.body).is_some_and(is_gone) {
                 continue;
             }
-            let decoded =
-                decode_record(&record.body).map_err(|source| RaftStartError::Undecodable {
-                    path: path.to_owned(),
-                    segment: record.at.segment,
-                    offset: record.at.offset,
-                    source,
-                })?;
-            match decoded {
+            let LogOffset { segment, offset } = record.at;
+            let undecodable =
+                |source| RaftStartError::Undecodable { path: path.into(), segment, offset, source };
+            match decode_record(&record.body).map_err(undecodable)? {
                 LogRecord::Disk(id) => (self.disk, has_disk_id) = (id, true),
                 LogRecord::Peer { node, batches } => drop(self.peer_batches.insert(node, batches)),
                 LogRecord::Vote(vote) => self.vote = Some(vote),
@@ -267,9 +257,7 @@ impl LogCache {
                 LogRecord::Purge(id) => self.purge(id),
                 LogRecord::Truncate(id) => self.truncate_after(id),
                 LogRecord::Append(entries) => {
-                    for entry in entries {
-                        self.push(entry, record.at.segment);
-                    }
+                    entries.into_iter().for_each(|it| self.push(it, segment))
                 }
             }
         }
@@ -279,11 +267,9 @@ impl LogCache {
 
     /// Adds an entry that was read from disk, unless it is already purged.
     fn push(&mut self, entry: LogEntry, segment: u64) {
-        let index = entry.log_id.index;
-        if self.purged.is_some_and(|purged| index <= purged.index) {
-            return;
+        if self.purged.is_none_or(|purged| entry.log_id.index > purged.index) {
+            self.entries.push_back(CachedEntry { entry, segment, appended_at: None });
         }
-        self.entries.push_back(CachedEntry { entry, segment, appended_at: None });
     }
 
     fn validate_after_replay(&mut self, path: &Path) -> Result<(), RaftStartError> {
@@ -343,11 +329,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
-        Ok(self.memory().range(from, to))
+        Ok(lock(&self.memory).range(from, to))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.memory().vote)
+        Ok(lock(&self.memory).vote)
     }
 }
 
@@ -364,18 +350,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.memory().vote = Some(*vote);
+        lock(&self.memory).vote = Some(*vote);
         self.append_durable(&LogRecord::Vote(*vote)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.memory().committed = committed;
+        lock(&self.memory).committed = committed;
         self.append_unsynced(&LogRecord::Committed(committed));
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.memory().committed)
+        Ok(lock(&self.memory).committed)
     }
 
     async fn append<I>(&mut self, entries: I, done: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -385,13 +371,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let record = LogRecord::Append(entries.into_iter().collect());
         let mut body = Vec::new();
-        put_record(&mut body, &record).map_err(unencodable)?;
+        put_record(&mut body, &record)
+            .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
         if let LogRecord::Append(entries) = record {
             let segment = self.log.current_segment();
             let appended_at = self.clock.as_ref().map(|it| it.boot());
             let cached =
                 entries.into_iter().map(|entry| CachedEntry { entry, segment, appended_at });
-            self.memory().entries.extend(cached);
+            lock(&self.memory).entries.extend(cached);
         }
         let done = Box::new(move |result| done.io_completed(result));
         self.log.append(KIND, |out| *out = body, Some(done));
@@ -399,15 +386,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, id: Option<LogId>) -> Result<(), io::Error> {
-        self.memory().truncate_after(id);
+        lock(&self.memory).truncate_after(id);
         self.append_durable(&LogRecord::Truncate(id)).await
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
         self.gate.prepare_purge(id).await?;
-        self.memory().purge(id);
+        lock(&self.memory).purge(id);
         self.append_durable(&LogRecord::Purge(id)).await?;
-        let oldest = self.memory().entries.front().map(|cached| cached.segment);
+        let oldest = lock(&self.memory).entries.front().map(|cached| cached.segment);
         // The current segment contains the purge mark, either as a record or in its preamble.
         let keep = oldest.unwrap_or(u64::MAX).min(self.log.current_segment());
         self.log.remove_segments_below(keep).map(drop)
@@ -419,14 +406,6 @@ fn encode_record(out: &mut Vec<u8>, record: &LogRecord) {
     if let Err(error) = put_record(out, record) {
         unreachable!("cannot encode a log record: {error}");
     }
-}
-
-fn unencodable(error: RaftCodecError) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
-}
-
-fn lock(memory: &Mutex<LogCache>) -> MutexGuard<'_, LogCache> {
-    memory.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use crate::error::MemberError;
 use crate::node::{Inner, Members, Node};
 use crate::types::{Member, StoredMembership, TypeConfig};
 use cryptorun_platform::boxed;
-use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
+use openraft::{ChangeMembers, RaftMetrics};
 use openraft_rt::{Instant, WatchReceiver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -130,11 +130,7 @@ impl Node {
     }
 
     fn ensure_member(&self, id: u64) -> Result<(), MemberError> {
-        if self.members().nodes.contains_key(&id) {
-            Ok(())
-        } else {
-            Err(MemberError::NoMember { id })
-        }
+        self.members().nodes.contains_key(&id).then_some(()).ok_or(MemberError::NoMember { id })
     }
 
     async fn change_membership(
@@ -151,22 +147,28 @@ impl Node {
 }
 
 impl Inner {
+    /// Returns the healthy voters that responded within an election timeout, including this node if it leads.
+    pub fn voters_up(&self, now: &RaftMetrics<TypeConfig>) -> BTreeSet<u64> {
+        let time_limit = self.timing.election_max.to_duration();
+        let responded = (now.heartbeat.iter().flatten())
+            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < time_limit))
+            .map(|(id, _)| *id);
+        let up: BTreeSet<u64> =
+            responded.chain(now.current_leader.filter(|id| *id == self.id)).collect();
+        let conditions = self.recovery.conditions();
+        let voters = now.membership_config.voter_ids();
+        voters.filter(|id| up.contains(id) && !conditions.contains_key(id)).collect()
+    }
+
     /// Returns the best voter to transfer leadership to, among the healthy ones that responded within an election
     /// timeout. Prefers a correct clock, then the longest log.
     pub fn best_successor(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
-        let voters: BTreeSet<u64> = now.membership_config.voter_ids().collect();
-        let time_limit = self.timing.election_max.to_duration();
-        let answered: BTreeSet<u64> = (now.heartbeat.iter().flatten())
-            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < time_limit))
-            .map(|(id, _)| *id)
-            .collect();
-        let conditions = self.recovery.conditions();
+        let voters_up = self.voters_up(&now);
         let peers = now.replication.iter().flatten();
         peers
-            .filter(|(id, _)| **id != self.id && voters.contains(id) && answered.contains(id))
-            .filter(|(id, _)| !conditions.contains_key(id))
+            .filter(|(id, _)| **id != self.id && voters_up.contains(id))
             .max_by_key(|(id, matched)| {
                 (self.clock.is_peer_right(**id), matched.as_ref().map(|id| id.index))
             })
@@ -179,11 +181,7 @@ pub(crate) async fn publish_members(node: Arc<Inner>) {
     let mut metrics = node.raft.server_metrics();
     loop {
         let now = members_of(&metrics.borrow_watched().membership_config);
-        node.members.send_if_modified(|published| {
-            let changed = *published != now;
-            *published = now;
-            changed
-        });
+        node.members.send_if_modified(|known| std::mem::replace(known, now) != *known);
         if metrics.changed().await.is_err() {
             return;
         }

@@ -7,9 +7,7 @@
 //! Connections are managed by `Peers`, and retries by openraft.
 
 use crate::codec::log::entry_size;
-use crate::codec::rpc::{
-    self, AppendRequest, Chunk, ChunkReply, LeaderTransfer, RequestVote, TransferReply, VoteReply,
-};
+use crate::codec::rpc::{self, AppendRequest, Chunk, ChunkReply, RequestVote, VoteReply};
 use crate::codec::{MESSAGE_MAX, RaftCodecError};
 use crate::next_index::NextIndex;
 use crate::recovery::Recovery;
@@ -26,7 +24,6 @@ use openraft::raft::{
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::collections::VecDeque;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,6 +107,7 @@ impl Connection {
     ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
         let (whole, meta) = (&snapshot.snapshot, &snapshot.meta);
         let (mut at, mut failures) = (0, 0);
+        let refused = |error: RaftCodecError| CallError::Refused(error.to_string());
         loop {
             let end = whole.len().min(at + CHUNK_BYTES);
             let next_chunk = Chunk {
@@ -119,15 +117,11 @@ impl Connection {
                 offset: at as u64,
                 bytes: whole[at..end].to_vec(),
             };
-            let body = rpc::encode_chunk(&next_chunk)
-                .map_err(|error| CallError::Refused(error.to_string()))?;
+            let body = rpc::encode_chunk(&next_chunk).map_err(refused)?;
             // The response to the last chunk is sent only after the install, so allow more time.
             let ttl = if end == whole.len() { CHUNK_TIMEOUT * 4 } else { CHUNK_TIMEOUT };
             let response = self.peers.call(self.to, lane::SNAPSHOT, body.into(), ttl).await;
-            match response.and_then(|bytes| {
-                rpc::decode_chunk_reply(&bytes)
-                    .map_err(|error| CallError::Refused(error.to_string()))
-            }) {
+            match response.and_then(|bytes| rpc::decode_chunk_reply(&bytes).map_err(refused)) {
                 Ok(ChunkReply::Done(vote)) => return Ok(SnapshotResponse { vote }),
                 Ok(ChunkReply::Next(offset)) => {
                     at = usize::try_from(offset).unwrap_or(usize::MAX).min(whole.len());
@@ -236,7 +230,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        self.transfer(&request, option).await
+        let body = rpc::encode_transfer(&request).map_err(codec_rpc_error)?;
+        let response = self.call(lane::TRANSFER, body, option.soft_ttl()).await?;
+        rpc::decode_transfer_reply(&response).map_err(codec_rpc_error)
     }
 }
 
@@ -254,12 +250,6 @@ impl Connection {
         rpc::decode_vote_reply(&self.call(lane, body, option.soft_ttl()).await?)
             .map_err(codec_rpc_error)
     }
-
-    async fn transfer(&self, request: &LeaderTransfer, option: RPCOption) -> Rpc<TransferReply> {
-        let body = rpc::encode_transfer(request).map_err(codec_rpc_error)?;
-        let response = self.call(lane::TRANSFER, body, option.soft_ttl()).await?;
-        rpc::decode_transfer_reply(&response).map_err(codec_rpc_error)
-    }
 }
 
 /// A pipelined append stream.
@@ -270,8 +260,9 @@ struct AppendPipeline<S> {
     input: S,
     connection: Connection,
     duplex: Option<Duplex>,
-    /// Requests that were sent and await a response, oldest first.
-    pending: VecDeque<PendingRequest>,
+    /// The number of unanswered messages of each pending request, oldest first. A large request is split into several
+    /// messages; only the last response is then reported, unless an earlier one is a rejection.
+    pending: VecDeque<usize>,
     /// A deferred request without entries, and the time by which it must be sent. Any later request supersedes it, and
     /// openraft treats a response as covering all earlier requests.
     deferred: Option<(AppendRequest, Instant)>,
@@ -285,12 +276,6 @@ struct AppendPipeline<S> {
     input_ended: bool,
     /// How long the stream may be idle while responses are outstanding.
     idle_timeout: Duration,
-}
-
-/// A request that awaits its response. A large request is split into several messages; only the last response is then
-/// reported, unless an earlier one is a rejection.
-struct PendingRequest {
-    messages: usize,
 }
 
 impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
@@ -345,15 +330,13 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         if let Err(StreamAppendError::Conflict(at)) = &response {
             self.connection.next_index.record_conflict(self.connection.to, *at);
         }
-        let sent = self.pending.front_mut()?;
-        sent.messages -= 1;
-        if sent.messages == 0 || response.is_err() {
+        let messages = self.pending.front_mut()?;
+        *messages -= 1;
+        if *messages == 0 || response.is_err() {
             self.pending.pop_front();
             let original_last = self.original_last.take().filter(|_| cfg!(debug_assertions));
-            return Some(response.map(|matched| match original_last {
-                Some(original_last) => matched.min(Some(original_last)),
-                None => matched,
-            }));
+            let limit = |matched: Option<LogId>| matched.min(original_last.or(matched));
+            return Some(response.map(limit));
         }
         None
     }
@@ -369,10 +352,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
 
     /// Defers a request without entries. It supersedes an already deferred request, but keeps that one's deadline.
     fn defer(&mut self, request: AppendRequest) {
-        let deadline = match &self.deferred {
-            Some((_, deadline)) => *deadline,
-            None => Instant::now() + COMMIT_INDEX_DELAY,
-        };
+        let deadline =
+            self.deferred.as_ref().map_or(Instant::now() + COMMIT_INDEX_DELAY, |it| it.1);
         self.deferred = Some((request, deadline));
         self.arm(deadline);
     }
@@ -420,7 +401,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
                 return Err(to_rpc_error(CallError::TimedOut));
             }
         }
-        self.pending.push_back(PendingRequest { messages });
+        self.pending.push_back(messages);
         Ok(())
     }
 }

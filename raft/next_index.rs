@@ -12,8 +12,9 @@
 use crate::codec::rpc::{AppendRequest, RequestVote, VoteReply};
 use crate::log_store::LogStore;
 use crate::types::{LeaderId, LogId};
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The ends of the other nodes' logs, as reported in their vote responses.
 #[derive(Clone)]
@@ -31,8 +32,8 @@ impl NextIndex {
     /// Records the end of a voter's log if it granted the vote, and forgets it otherwise.
     pub fn record_vote(&self, by: u64, request: &RequestVote, response: &VoteReply) {
         match response.last_log_id.filter(|_| response.vote_granted) {
-            Some(end) => self.ends().insert(by, (request.vote.leader_id, end)),
-            None => self.ends().remove(&by),
+            Some(end) => lock(&self.ends).insert(by, (request.vote.leader_id, end)),
+            None => lock(&self.ends).remove(&by),
         };
     }
 
@@ -41,7 +42,7 @@ impl NextIndex {
     pub fn skip_ahead(&self, to: u64, append: &AppendRequest) -> Option<AppendRequest> {
         let AppendRequest { vote, prev_log_id, leader_commit, .. } = *append;
         let leader = vote.leader_id;
-        let known = self.ends().get(&to).copied();
+        let known = lock(&self.ends).get(&to).copied();
         let (_, end) = known.filter(|(voted_for, _)| *voted_for == leader)?;
         // A restored follower may lack `end`, and openraft panics on a conflict for an append without a previous entry.
         prev_log_id?;
@@ -56,14 +57,10 @@ impl NextIndex {
 
     /// Forgets a follower's log end if the follower reported a conflict at that entry.
     pub fn record_conflict(&self, follower: u64, at: LogId) {
-        let mut ends = self.ends();
+        let mut ends = lock(&self.ends);
         if ends.get(&follower).is_some_and(|(_, end)| *end == at) {
             ends.remove(&follower);
         }
-    }
-
-    fn ends(&self) -> MutexGuard<'_, BTreeMap<u64, (LeaderId, LogId)>> {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,7 +8,7 @@
 
 use crate::audit_log::AuditLog;
 use crate::cluster_clock::ClusterClock;
-use crate::codec::RaftCodecError;
+use crate::codec::{FrameKind, RaftCodecError, rpc};
 use crate::disk_id::{DiskId, DiskPeers, MemberDisks};
 use crate::error::{MemberError, RaftStartError};
 use crate::leadership::{Anchor, Leadership};
@@ -32,18 +32,18 @@ use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::{Millis, Timing};
-use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::{CallError, Peers, Service};
 use cryptorun_platform::segments::{NoSpace, SegmentedLog};
 use cryptorun_platform::spawn::Task;
+use cryptorun_platform::{Platform, lock};
 use openraft::errors::Fatal;
-use openraft_rt::{Instant, WatchReceiver};
+use openraft_rt::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -135,10 +135,8 @@ struct LateGate(OnceLock<Arc<dyn PurgeGate>>);
 #[async_trait]
 impl PurgeGate for LateGate {
     async fn prepare_purge(&self, id: LogId) -> io::Result<()> {
-        match self.0.get() {
-            Some(gate) => gate.prepare_purge(id).await,
-            None => Err(io::Error::other("the node is still starting")),
-        }
+        let gate = self.0.get().ok_or_else(|| io::Error::other("the node is still starting"))?;
+        gate.prepare_purge(id).await
     }
 }
 
@@ -161,24 +159,12 @@ impl Node {
         let (disk, dir) = (&platform.disk, &settings.dir);
         let gate = Arc::new(LateGate::default());
         let open_logs = || {
-            let log = LogStore::open(
-                disk.clone(),
-                &dir.join("log"),
-                settings.owner(),
-                settings.segment_bytes,
-                settings.driver(&platform),
-                gate.clone(),
-                DiskId::generate(platform.random.as_ref()),
-            )?
-            .with_clock(platform.clock.clone());
-            let audit = AuditLog::open(
-                disk.clone(),
-                &dir.join("audit"),
-                settings.owner(),
-                settings.segment_bytes,
-                settings.driver(&platform),
-            )?;
-            Ok::<_, RaftStartError>((log, audit))
+            let (owner, bytes) = (settings.owner(), settings.segment_bytes);
+            let (id, mode) = (DiskId::generate(&*platform.random), settings.driver(&platform));
+            let (path, gate) = (dir.join("log"), gate.clone());
+            let log = LogStore::open(disk.clone(), &path, owner, bytes, mode.clone(), gate, id)?;
+            let audit = AuditLog::open(disk.clone(), &dir.join("audit"), owner, bytes, mode)?;
+            Ok::<_, RaftStartError>((log.with_clock(platform.clock.clone()), audit))
         };
         // Loading the state store grows with the promotions and opening the logs with the entries, so do both at once.
         let held = store.clone();
@@ -206,7 +192,7 @@ impl Node {
         let peers: Arc<dyn Peers> = Arc::new(DiskPeers { peers, disks: disks.clone() });
         drop(gate.0.set(machine.gate()));
         let promise = VotePromise::of(settings.id, log.vote(), &settings.timing);
-        let applied = machine.inner().applied();
+        let applied = machine.inner().applied.subscribe();
         let recovery =
             Recovery::new(settings.id, log.clone(), peers.clone(), applied, &settings.timing);
         let (recovery, next_index) = (Arc::new(recovery), NextIndex::new(log.clone()));
@@ -224,7 +210,7 @@ impl Node {
             clock: ClusterClock::new(platform.clock.clone()),
             platform,
             raft,
-            anchor: machine.inner().anchor(),
+            anchor: machine.inner().anchor.subscribe(),
             machine,
             log,
             peers,
@@ -277,16 +263,16 @@ impl Node {
 
     /// Watches the last applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
-        self.0.machine.inner().applied()
+        self.0.machine.inner().applied.subscribe()
     }
 
     /// Watches the index of the last applied entry that changed more than the time and the sessions' own reports.
     pub fn last_change(&self) -> watch::Receiver<u64> {
-        self.0.machine.inner().last_change()
+        self.0.machine.inner().last_change.subscribe()
     }
 
     pub fn applied_index(&self) -> u64 {
-        *self.0.machine.inner().applied().borrow()
+        *self.0.machine.inner().applied.borrow()
     }
 
     /// Watches this node's view of the leadership.
@@ -335,23 +321,7 @@ impl Node {
         let metrics = self.0.raft.metrics();
         let now = metrics.borrow_watched();
         let index = |id: &Option<LogId>| id.map(|id| id.index);
-        let mut replicated = BTreeMap::new();
-        for (id, matched) in now.replication.iter().flatten() {
-            replicated.insert(*id, matched.as_ref().map(|id| id.index));
-        }
-        let ack_timeout = self.0.timing.election_max.to_duration();
-        let mut voters_up: BTreeSet<u64> = BTreeSet::new();
-        for (id, acked) in now.heartbeat.iter().flatten() {
-            if acked.as_ref().is_some_and(|at| at.elapsed() < ack_timeout) {
-                voters_up.insert(*id);
-            }
-        }
-        if now.current_leader == Some(self.0.id) {
-            voters_up.insert(self.0.id);
-        }
-        let voters: BTreeSet<u64> = now.membership_config.voter_ids().collect();
-        let conditions = self.conditions();
-        voters_up.retain(|id| voters.contains(id) && !conditions.contains_key(id));
+        let replicated = now.replication.iter().flatten();
         NodeMetrics {
             id: self.0.id,
             term: now.current_term,
@@ -361,8 +331,8 @@ impl Node {
             applied: index(&now.last_applied),
             snapshot: index(&now.snapshot),
             purged: index(&now.purged),
-            replicated,
-            voters_up,
+            replicated: replicated.map(|(id, matched)| (*id, index(matched))).collect(),
+            voters_up: self.0.voters_up(&now),
             log_bytes: self.0.log.segments().disk_bytes(),
             no_space: self.0.no_space(),
         }
@@ -385,7 +355,7 @@ impl Node {
     #[boxed]
     pub async fn failed(&self) -> String {
         let log = self.0.log.segments().failed();
-        let audit = self.0.machine.inner().audit().segments().failed();
+        let audit = self.0.machine.inner().audit.segments().failed();
         tokio::select! {
             biased;
             failure = log => failure.to_string(),
@@ -436,14 +406,11 @@ impl Node {
         request: Bytes,
         ttl: Duration,
     ) -> Result<Bytes, CallError> {
-        use crate::codec::frame::FrameKind;
-        use crate::codec::rpc;
-        let refused = |error: crate::codec::RaftCodecError| CallError::Refused(error.to_string());
+        let refused = |error: RaftCodecError| CallError::Refused(error.to_string());
         let body = rpc::encode_opaque(FrameKind::Forward, &request).map_err(refused)?;
         let response = self.0.peers.call(to, lane::FORWARD, body.into(), ttl).await?;
-        rpc::decode_opaque(&response, FrameKind::ForwardResponse)
-            .map(Bytes::copy_from_slice)
-            .map_err(refused)
+        let body = rpc::decode_opaque(&response, FrameKind::ForwardResponse).map_err(refused)?;
+        Ok(Bytes::copy_from_slice(body))
     }
 
     /// Stops the node like a killed process, leaving its disk as it is. For simulations.
@@ -467,7 +434,7 @@ impl Node {
         self.0.stop_tasks();
         drop(self.0.raft.shutdown().await);
         self.0.machine.inner().save_state().await;
-        for log in [self.0.log.segments(), self.0.machine.inner().audit().segments()] {
+        for log in [self.0.log.segments(), self.0.machine.inner().audit.segments()] {
             if let Err(error) = log.close().await {
                 tracing::warn!(%error, "a log did not close; the next start recovers it");
             }
@@ -476,10 +443,6 @@ impl Node {
 }
 
 impl Inner {
-    pub fn raft(&self) -> &Raft {
-        &self.raft
-    }
-
     /// Returns the id of the node with this certificate, if its messages are accepted. Members are; replaced nodes are
     /// not.
     ///
@@ -526,7 +489,7 @@ impl Inner {
     /// Returns the space shortage if there is no room for a log's next segment or for a snapshot.
     pub fn no_space(&self) -> Option<NoSpace> {
         let machine = self.machine.inner();
-        let logs = [self.log.segments(), machine.audit().segments()];
+        let logs = [self.log.segments(), machine.audit.segments()];
         logs.into_iter().find_map(SegmentedLog::no_space).or_else(|| machine.no_space())
     }
 
@@ -543,9 +506,9 @@ impl Inner {
     }
 
     pub async fn read_audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {
-        let audit: AuditLog = self.machine.inner().audit().clone();
+        let audit: AuditLog = self.machine.inner().audit.clone();
         audit.sync().await?; // Audit entries are synced lazily, but the reader needs them now.
-        self.machine.inner().blocking().run(move || audit.read(from, max)).await
+        self.machine.inner().blocking.run(move || audit.read(from, max)).await
     }
 
     pub fn register_task(&self, task: Task) {
@@ -560,10 +523,6 @@ impl Inner {
         // The handler holds a handle to this node. Break the reference cycle, which would leak both.
         self.forward.send_replace(None);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

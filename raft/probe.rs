@@ -20,14 +20,10 @@ use std::sync::Arc;
 /// Observes state machine events in the order in which they happen. It must not call back into the node.
 pub trait RaftProbe: Send + Sync + 'static {
     /// Called after an entry was applied.
-    fn applied(&self, seen: AppliedEntry<'_>) {
-        let _ = seen;
-    }
+    fn applied(&self, seen: AppliedEntry<'_>);
 
     /// Called after a snapshot replaced the state machine.
-    fn installed(&self, index: u64, hash: Hash) {
-        let _ = (index, hash);
-    }
+    fn installed(&self, index: u64, hash: Hash);
 }
 
 /// The argument of [`RaftProbe::applied`].
@@ -113,13 +109,6 @@ fn open_log(
 ) -> Result<LogStore, RaftStartError> {
     // A copy of an initialized disk has an id already.
     let new_disk_id = DiskId::generate(&SeededRandom::new(0));
-    LogStore::open(
-        disk,
-        &dir.join("log"),
-        owner,
-        Some(256 << 10),
-        driver,
-        Arc::new(NoGate),
-        new_disk_id,
-    )
+    let (dir, gate) = (dir.join("log"), Arc::new(NoGate));
+    LogStore::open(disk, &dir, owner, Some(256 << 10), driver, gate, new_disk_id)
 }

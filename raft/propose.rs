@@ -17,11 +17,11 @@ use cryptorun_core::model::command::{Command, CommandResult, Entry};
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::time::{LogTime, Stamp};
-use cryptorun_platform::boxed;
+use cryptorun_platform::{boxed, lock};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::ProgressResponder;
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, watch};
 
@@ -53,7 +53,7 @@ struct InFlightGuard<'a> {
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        self.queues.entries().remove(&self.number);
+        lock(&self.queues.in_flight).remove(&self.number);
     }
 }
 
@@ -71,20 +71,13 @@ impl Default for ProposalQueues {
 
 impl ProposalQueues {
     fn semaphore_for(&self, command: &Command) -> &Semaphore {
-        match is_session_command(command) {
-            true => &self.renewals,
-            false => &self.admissions,
-        }
-    }
-
-    fn entries(&self) -> MutexGuard<'_, InFlight> {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
+        if is_session_command(command) { &self.renewals } else { &self.admissions }
     }
 
     /// Adds an entry to the in-flight set. Must be called in append order.
     fn appended(&self, entry: Arc<Entry>) -> InFlightGuard<'_> {
         let number = *self.appended.borrow() + 1;
-        self.entries().insert(number, entry);
+        lock(&self.in_flight).insert(number, entry);
         self.appended.send_replace(number);
         InFlightGuard { queues: self, number }
     }
@@ -152,7 +145,7 @@ impl Node {
     /// Returns the entries in flight. Call it before reading the state machine: the two together then miss no entry,
     /// although some of the returned entries may already be applied.
     pub fn in_flight(&self) -> InFlight {
-        self.0.proposals.entries().clone()
+        lock(&self.0.proposals.in_flight).clone()
     }
 
     /// Watches the sequence number of the last appended proposal.
@@ -250,9 +243,6 @@ impl Inner {
 }
 
 fn not_leader_error(now: &Leadership) -> ProposeError {
-    match now.leader {
-        Some(_) if now.leading => ProposeError::NoLeader,
-        Some(leader) => ProposeError::NotLeader { leader },
-        None => ProposeError::NoLeader,
-    }
+    let other = now.leader.filter(|_| !now.leading);
+    other.map_or(ProposeError::NoLeader, |leader| ProposeError::NotLeader { leader })
 }

@@ -16,11 +16,12 @@ use crate::node::Inner;
 use crate::types::Vote;
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::time::Timing;
+use cryptorun_platform::lock;
 use cryptorun_platform::net::{CallError, Peers};
 use futures_util::future::join_all;
 use openraft_rt::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -103,12 +104,12 @@ impl Recovery {
 
     /// Returns whether this node may vote, campaign or take over the leadership.
     pub fn may_vote(&self) -> bool {
-        matches!(self.state().phase, Phase::Normal | Phase::Recovered)
+        matches!(lock(&self.state).phase, Phase::Normal | Phase::Recovered)
     }
 
     /// Returns whether this node may accept entries or a snapshot under a leader's vote.
     pub fn may_follow(&self, vote: &Vote) -> bool {
-        match self.state().phase {
+        match lock(&self.state).phase {
             Phase::Normal | Phase::Recovered => true,
             Phase::Fenced => false,
             Phase::CatchingUp(floor) => vote.leader_id >= floor.vote.leader_id,
@@ -117,7 +118,7 @@ impl Recovery {
 
     /// Returns the nodes, including this one, that respond but do not count as voters.
     pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
-        let state = self.state();
+        let state = lock(&self.state);
         let recent = state.conditions.iter().filter(|(_, (_, at))| at.elapsed() < CONDITION_TTL);
         let own = self.own_condition(&state).map(|condition| (self.id, condition));
         recent.map(|(node, (condition, _))| (*node, *condition)).chain(own).collect()
@@ -125,7 +126,7 @@ impl Recovery {
 
     /// Records that a member called with another disk than the one it joined with.
     pub fn mark_wiped(&self, peer: u64) {
-        self.state().conditions.insert(peer, (NodeCondition::Wiped, Instant::now()));
+        lock(&self.state).conditions.insert(peer, (NodeCondition::Wiped, Instant::now()));
     }
 
     /// Responds to a peer's message.
@@ -147,7 +148,7 @@ impl Recovery {
             }
             // A peer that runs an older program, or does not know this node, remembers no batch count for it.
             Err(CallError::Refused(_)) => {
-                self.state().checked.insert(peer);
+                lock(&self.state).checked.insert(peer);
                 None
             }
             Err(CallError::Unreachable | CallError::TimedOut) => None,
@@ -155,7 +156,7 @@ impl Recovery {
     }
 
     fn message(&self, peer: u64) -> Progress {
-        let state = self.state();
+        let state = lock(&self.state);
         let is_valid = state.checked.contains(&peer)
             && matches!(state.phase, Phase::Normal | Phase::Recovered);
         Progress {
@@ -169,7 +170,7 @@ impl Recovery {
     }
 
     fn receive(&self, peer: u64, message: &Progress) {
-        let (mut state, now) = (self.state(), Instant::now());
+        let (mut state, now) = (lock(&self.state), Instant::now());
         let is_first = state.checked.insert(peer);
         if is_first && state.phase == Phase::Normal && message.peer_batches > self.batches_at_start
         {
@@ -211,24 +212,20 @@ impl Recovery {
             && self.log.segments().flush().await.is_ok()
         {
             tracing::info!("caught up after a restored disk; voting again");
-            self.state().phase = Phase::Recovered;
+            lock(&self.state).phase = Phase::Recovered;
         }
     }
 
     fn persist_batch_counts(&self) {
         let own = if self.may_vote() { 0 } else { RECOVERING };
-        let batches = self.state().batches.clone();
+        let batches = lock(&self.state).batches.clone();
         for (node, batches) in batches.into_iter().chain([(self.id, own)]) {
             self.log.set_peer_batches(node, batches);
         }
     }
 
     fn is_checked(&self, peer: u64) -> bool {
-        self.state().checked.contains(&peer)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state).checked.contains(&peer)
     }
 }
 
@@ -236,7 +233,7 @@ impl Recovery {
 pub(crate) async fn run(node: Arc<Inner>) {
     let recovery = &node.recovery;
     while node.raft.metrics().borrow_watched().running_state.is_ok() {
-        let phase = recovery.state().phase;
+        let phase = lock(&recovery.state).phase;
         if node.machine.inner().with_machine(|it| it.has_cluster_version(RECORDED_SINCE)) {
             recovery.persist_batch_counts();
         }
@@ -251,7 +248,7 @@ pub(crate) async fn run(node: Arc<Inner>) {
                     None => floor_of(&node).await,
                     found => found,
                 };
-                recovery.state().phase = floor.map_or(Phase::Fenced, Phase::CatchingUp);
+                lock(&recovery.state).phase = floor.map_or(Phase::Fenced, Phase::CatchingUp);
             }
             Phase::CatchingUp(floor) => recovery.finish(floor).await,
             Phase::Normal | Phase::Recovered => {}

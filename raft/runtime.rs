@@ -6,11 +6,10 @@
 
 use cryptorun_platform::random::{OsRandom, Random};
 use openraft::type_config::AsyncRuntime;
-use openraft_rt::{OptionalSend, Select2, Select3, Select4};
+use openraft_rt::OptionalSend;
 use openraft_rt_tokio::TokioRuntime;
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::future::Future;
 use std::io;
 use std::time::Duration;
 
@@ -131,45 +130,6 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::timeout_at(deadline, future)
     }
 
-    fn select2<A, B>(
-        a: A,
-        b: B,
-    ) -> impl Future<Output = Select2<A::Output, B::Output>> + OptionalSend
-    where
-        A: Future + OptionalSend,
-        B: Future + OptionalSend,
-    {
-        TokioRuntime::select2(a, b)
-    }
-
-    fn select3<A, B, C>(
-        a: A,
-        b: B,
-        c: C,
-    ) -> impl Future<Output = Select3<A::Output, B::Output, C::Output>> + OptionalSend
-    where
-        A: Future + OptionalSend,
-        B: Future + OptionalSend,
-        C: Future + OptionalSend,
-    {
-        TokioRuntime::select3(a, b, c)
-    }
-
-    fn select4<A, B, C, D>(
-        a: A,
-        b: B,
-        c: C,
-        d: D,
-    ) -> impl Future<Output = Select4<A::Output, B::Output, C::Output, D::Output>> + OptionalSend
-    where
-        A: Future + OptionalSend,
-        B: Future + OptionalSend,
-        C: Future + OptionalSend,
-        D: Future + OptionalSend,
-    {
-        TokioRuntime::select4(a, b, c, d)
-    }
-
     fn is_panic(join_error: &Self::JoinError) -> bool {
         TokioRuntime::is_panic(join_error)
     }
@@ -187,10 +147,7 @@ impl AsyncRuntime for Runtime {
         Self(TokioRuntime::new(threads))
     }
 
-    fn block_on<F, T>(&mut self, future: F) -> T
-    where
-        F: Future<Output = T>,
-    {
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
         self.0.block_on(future)
     }
 

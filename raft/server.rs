@@ -13,10 +13,11 @@ use crate::types::{SnapshotOf, Vote};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_platform::identity::Class;
+use cryptorun_platform::lock;
 use cryptorun_platform::net::{Duplex, Peer, Service, ServiceError};
 use futures_util::StreamExt;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Maximum size of an incoming snapshot. A real state machine takes only megabytes.
 const SNAPSHOT_MAX: u64 = 1 << 30;
@@ -81,7 +82,7 @@ impl PeerService {
         let recovery = &self.node.recovery;
         match recovery.check_with(from).await && recovery.may_vote() {
             true => Ok(()),
-            false => Err(ServiceError(NOT_CURRENT.to_owned())),
+            false => Err(NOT_CURRENT.into()),
         }
     }
 
@@ -91,15 +92,11 @@ impl PeerService {
         }
         let last = chunk.meta.last_log_id;
         let whole = {
-            let mut arriving =
-                self.incoming_snapshots.lock().unwrap_or_else(PoisonError::into_inner);
-            let so_far = arriving.entry(from).or_insert_with(|| IncomingSnapshot {
-                vote: chunk.vote,
-                last,
-                bytes: Vec::new(),
-            });
+            let mut arriving = lock(&self.incoming_snapshots);
+            let empty = || IncomingSnapshot { vote: chunk.vote, last, bytes: Vec::new() };
+            let so_far = arriving.entry(from).or_insert_with(empty);
             if chunk.offset == 0 || (so_far.vote, so_far.last) != (chunk.vote, last) {
-                *so_far = IncomingSnapshot { vote: chunk.vote, last, bytes: Vec::new() };
+                *so_far = empty();
             }
             if chunk.offset != so_far.bytes.len() as u64 {
                 return Ok(ChunkReply::Next(so_far.bytes.len() as u64));
@@ -108,7 +105,7 @@ impl PeerService {
             let have = so_far.bytes.len() as u64;
             if have > chunk.total {
                 arriving.remove(&from);
-                return Err(ServiceError("a snapshot is longer than announced".to_owned()));
+                return Err("a snapshot is longer than announced".into());
             }
             if have < chunk.total {
                 return Ok(ChunkReply::Next(have));
@@ -121,7 +118,7 @@ impl PeerService {
             to_service_error(error)
         })?;
         let snapshot = SnapshotOf { meta: chunk.meta, snapshot: Bytes::from(whole) };
-        let raft = self.node.raft();
+        let raft = &self.node.raft;
         let response =
             raft.install_full_snapshot(chunk.vote, snapshot).await.map_err(to_service_error)?;
         Ok(ChunkReply::Done(response.vote))
@@ -133,7 +130,7 @@ impl Service for PeerService {
     async fn call(&self, peer: &Peer, kind: u8, message: Bytes) -> Result<Bytes, ServiceError> {
         let from = self.authenticate(peer, kind)?;
         let body = self.open_envelope(from, message)?;
-        let raft = self.node.raft();
+        let raft = &self.node.raft;
         let response = match kind {
             lane::VOTE | lane::PRE_VOTE => {
                 let request = rpc::decode_vote_request(&body).map_err(to_service_error)?;
@@ -141,7 +138,7 @@ impl Service for PeerService {
                 self.ensure_may_vote(from).await?;
                 if self.node.promise.forbids(&request) {
                     let reason = "it has just started and may have promised its vote to the leader";
-                    return Err(ServiceError(reason.to_owned()));
+                    return Err(reason.into());
                 }
                 let voted = if kind == lane::VOTE {
                     raft.vote(request).await.map_err(to_service_error)?
@@ -155,7 +152,7 @@ impl Service for PeerService {
                 Self::ensure_vote_matches_sender(from, &chunk.vote)?;
                 let recovery = &self.node.recovery;
                 if !(recovery.check_with(from).await && recovery.may_follow(&chunk.vote)) {
-                    return Err(ServiceError(NOT_CURRENT.to_owned()));
+                    return Err(NOT_CURRENT.into());
                 }
                 rpc::encode_chunk_reply(&self.receive_chunk(from, chunk).await?)
             }
@@ -190,9 +187,7 @@ impl Service for PeerService {
                 let request =
                     rpc::decode_opaque(&body, FrameKind::Forward).map_err(to_service_error)?;
                 let Some(handler) = self.node.forward_handler().await else {
-                    return Err(ServiceError(
-                        "this node does not handle forwarded requests yet".to_owned(),
-                    ));
+                    return Err("this node does not handle forwarded requests yet".into());
                 };
                 let response = handler.handle(from, Bytes::copy_from_slice(request)).await;
                 rpc::encode_opaque(FrameKind::ForwardResponse, &response)
@@ -235,7 +230,7 @@ impl Service for PeerService {
                 }
             }
         };
-        let responses = self.node.raft().stream_append(requests);
+        let responses = self.node.raft.stream_append(requests);
         let response = async move {
             let mut responses = std::pin::pin!(responses);
             while let Some(Ok(response)) = responses.next().await {

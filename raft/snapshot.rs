@@ -7,7 +7,6 @@
 use crate::codec::RaftCodecError;
 use crate::error::RaftStartError;
 use crate::types::{LogId, SnapshotData};
-use bytes::Bytes;
 use cryptorun_platform::disk::{self, Disk};
 use cryptorun_platform::segments::NoSpace;
 use std::io;
@@ -49,21 +48,18 @@ impl Snapshots {
         &self,
         read: impl Fn(&[u8]) -> Result<T, RaftCodecError>,
     ) -> Result<Option<LoadedSnapshot<T>>, RaftStartError> {
-        let names = self.names().map_err(|source| RaftStartError::Disk {
-            action: "list",
-            path: self.display_path(),
+        let failed = |action, path: &Path, source| RaftStartError::Disk {
+            action,
+            path: self.disk.display_path(path),
             source,
-        })?;
+        };
+        let names = self.names().map_err(|source| failed("list", &self.dir, source))?;
         for name in names.iter().rev() {
             let path = self.dir.join(name);
-            let bytes = self.disk.read(&path).map_err(|source| RaftStartError::Disk {
-                action: "read",
-                path: self.disk.display_path(&path),
-                source,
-            })?;
+            let bytes = self.disk.read(&path).map_err(|source| failed("read", &path, source))?;
             match read(&bytes) {
                 Ok(content) => {
-                    return Ok(Some(LoadedSnapshot { content, bytes: Bytes::from(bytes) }));
+                    return Ok(Some(LoadedSnapshot { content, bytes: bytes.into() }));
                 }
                 Err(error) => {
                     let path = self.disk.display_path(&path);

@@ -36,6 +36,7 @@ use cryptorun_core::model::record::{RecordKey, RecordRef};
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::is_full;
+use cryptorun_platform::lock;
 use cryptorun_platform::segments::NoSpace;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -43,9 +44,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{
-    Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -70,20 +69,20 @@ pub(crate) struct Inner {
     store: Mutex<Arc<dyn StateStore>>,
     store_failed: AtomicBool,
     snapshots: Snapshots,
-    audit: AuditLog,
+    pub audit: AuditLog,
     /// Index of the newest durable snapshot plus one, or zero if there is no snapshot.
     durable_snapshot_end: AtomicU64,
     current_snapshot: Mutex<Option<(SnapshotMeta, Bytes)>>,
-    blocking: Blocking,
+    pub blocking: Blocking,
     space: watch::Sender<SpaceWait>,
     /// Index of the last applied entry.
-    applied: watch::Sender<u64>,
+    pub applied: watch::Sender<u64>,
     /// Index of the last entry that changed more than the time ([`Machine::last_change`]).
-    last_change: watch::Sender<u64>,
-    subscribers: Subscribers,
+    pub last_change: watch::Sender<u64>,
+    pub subscribers: Subscribers,
     /// Recent state hashes with their indexes, oldest first.
     hashes: Mutex<VecDeque<(u64, Hash)>>,
-    anchor: watch::Sender<Option<Anchor>>,
+    pub anchor: watch::Sender<Option<Anchor>>,
     append_times: AppendTimes,
     /// Wakes the task that fetches audit entries when some may be missing.
     pub(crate) audit_gap: Notify,
@@ -148,17 +147,7 @@ pub(crate) struct StateMachineConfig {
 impl StateMachine {
     /// Resumes from the newest state that is consistent with the log: the state store's, else a snapshot's, else empty.
     pub(crate) fn open(config: StateMachineConfig, log: &LogStore) -> Result<Self, RaftStartError> {
-        let StateMachineConfig {
-            id,
-            clock,
-            store,
-            stored,
-            snapshots,
-            audit,
-            blocking,
-            disks,
-            probe,
-        } = config;
+        let StateMachineConfig { stored, snapshots, .. } = config;
         let stored = stored.unwrap_or_else(|error| {
             tracing::warn!(%error, "rebuilding the state store");
             None
@@ -185,16 +174,16 @@ impl StateMachine {
         let applied = applied_state.meta.last_log_id;
         let durable = current.as_ref().and_then(|(meta, _)| meta.last_log_id);
         let inner = Inner {
-            id,
-            clock,
+            id: config.id,
+            clock: config.clock,
             state: RwLock::new(MachineState { machine, applied_state, ..MachineState::default() }),
-            store: Mutex::new(store),
+            store: Mutex::new(config.store),
             store_failed: AtomicBool::new(false),
             snapshots,
-            audit,
+            audit: config.audit,
             durable_snapshot_end: AtomicU64::new(durable.map_or(0, |id| id.index + 1)),
             current_snapshot: Mutex::new(current),
-            blocking,
+            blocking: config.blocking,
             space: watch::Sender::new(SpaceWait::default()),
             applied: watch::Sender::new(applied.map_or(0, |id| id.index)),
             last_change: watch::Sender::new(0),
@@ -204,8 +193,8 @@ impl StateMachine {
             append_times: log.append_times(),
             audit_gap: Notify::new(),
             outdated: OnceLock::new(),
-            disks,
-            probe,
+            disks: config.disks,
+            probe: config.probe,
         };
         if !is_stored {
             inner.reset_store();
@@ -257,13 +246,13 @@ impl Inner {
 
     /// Returns the state hash at `index`, if it is still cached.
     pub fn hash_at(&self, index: u64) -> Option<Hash> {
-        let hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        let hashes = lock(&self.hashes);
         let at = hashes.binary_search_by_key(&index, |(at, _)| *at).ok()?;
         hashes.get(at).map(|(_, hash)| *hash)
     }
 
     fn remember_hash(&self, index: u64, hash: Hash) {
-        let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hashes = lock(&self.hashes);
         if hashes.back().is_some_and(|(last, _)| *last >= index) {
             hashes.clear(); // A snapshot replaced the state machine.
         }
@@ -273,33 +262,9 @@ impl Inner {
         hashes.push_back((index, hash));
     }
 
-    pub fn applied(&self) -> watch::Receiver<u64> {
-        self.applied.subscribe()
-    }
-
-    pub fn last_change(&self) -> watch::Receiver<u64> {
-        self.last_change.subscribe()
-    }
-
-    pub fn subscribers(&self) -> &Subscribers {
-        &self.subscribers
-    }
-
-    pub fn anchor(&self) -> watch::Receiver<Option<Anchor>> {
-        self.anchor.subscribe()
-    }
-
-    pub fn audit(&self) -> &AuditLog {
-        &self.audit
-    }
-
     /// Returns the version mismatch that stopped this program from applying entries, if any.
     pub fn outdated(&self) -> Option<Outdated> {
         self.outdated.get().copied()
-    }
-
-    pub fn blocking(&self) -> Blocking {
-        self.blocking
     }
 
     fn read(&self) -> RwLockReadGuard<'_, MachineState> {
@@ -308,10 +273,6 @@ impl Inner {
 
     fn write(&self) -> RwLockWriteGuard<'_, MachineState> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn store(&self) -> MutexGuard<'_, Arc<dyn StateStore>> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Checks that this program supports the cluster version both before and after `entry`. Called before anything is
@@ -370,12 +331,8 @@ impl Inner {
         applied_state.hash = chain.finish();
         self.remember_hash(log_id.index, applied_state.hash);
         if let Some(probe) = &self.probe {
-            probe.applied(AppliedEntry {
-                log_id: &log_id,
-                entry,
-                hash: applied_state.hash,
-                machine,
-            });
+            let hash = applied_state.hash;
+            probe.applied(AppliedEntry { log_id: &log_id, entry, hash, machine });
         }
         if log_id.leader_id.node_id == self.id
             && (!self.has_anchor_for(entry) || log_time_jumped(machine, entry))
@@ -418,7 +375,7 @@ impl Inner {
     }
 
     fn write_store(&self) {
-        let store = self.store();
+        let store = lock(&self.store);
         let changes = {
             let mut held = self.write();
             let unsaved = std::mem::take(&mut held.unsaved);
@@ -427,22 +384,18 @@ impl Inner {
             }
             state_store::batch_for_keys(&held.machine, &unsaved, &held.applied_state)
         };
-        self.record_store_result(
-            changes.map_err(StateStoreError::from).and_then(|changes| store.write(changes)),
-        );
+        self.record_store_result(changes.map_err(Into::into).and_then(|it| store.write(it)));
     }
 
     /// Replaces the content of the state store with the whole state machine.
     fn reset_store(&self) {
-        let store = self.store();
+        let store = lock(&self.store);
         let whole = {
             let mut held = self.write();
             held.unsaved.clear();
             state_store::all_records(&held.machine, &held.applied_state)
         };
-        self.record_store_result(
-            whole.map_err(StateStoreError::from).and_then(|whole| store.reset(whole)),
-        );
+        self.record_store_result(whole.map_err(Into::into).and_then(|it| store.reset(it)));
     }
 
     fn record_store_result(&self, result: Result<(), StateStoreError>) {
@@ -585,10 +538,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf>, io::Error> {
-        let current = self.0.current_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(current
-            .as_ref()
-            .map(|(meta, bytes)| SnapshotOf { meta: meta.clone(), snapshot: bytes.clone() }))
+        let current = lock(&self.0.current_snapshot).clone();
+        Ok(current.map(|(meta, snapshot)| SnapshotOf { meta, snapshot }))
     }
 }
 
@@ -622,13 +573,8 @@ impl Inner {
                             tracing::error!(%error, "no space for a snapshot; waiting");
                         }
                     });
-                    drop(
-                        tokio::time::timeout(
-                            DISK_FULL_RETRY_DELAY,
-                            space.wait_for(|s| s.is_stopping),
-                        )
-                        .await,
-                    );
+                    let stopping = space.wait_for(|space| space.is_stopping);
+                    drop(tokio::time::timeout(DISK_FULL_RETRY_DELAY, stopping).await);
                 }
                 other => {
                     self.space.send_modify(|space| space.shortage = None);
@@ -643,7 +589,7 @@ impl Inner {
         let last = meta.last_log_id;
         self.write_snapshot_when_space_allows(last, &bytes).await?;
         self.durable_snapshot_end.fetch_max(last.map_or(0, |id| id.index + 1), Ordering::AcqRel);
-        let mut current = self.current_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = lock(&self.current_snapshot);
         // A build that finishes after an install must not replace the newer snapshot.
         if current.as_ref().is_none_or(|(held, _)| held.last_log_id <= meta.last_log_id) {
             *current = Some((meta, bytes));

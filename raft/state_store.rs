@@ -12,10 +12,11 @@ use crate::codec::snapshot::{AppliedState, decode_applied_state, encode_applied_
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::record::RecordKey;
 use cryptorun_platform::disk::private;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The reason why a state store is unusable. The caller recovers with [`StateStore::reset`].
 #[derive(Debug, thiserror::Error)]
@@ -67,9 +68,7 @@ pub(crate) fn load(
     store: &dyn StateStore,
 ) -> Result<Option<(AppliedState, Machine)>, StateStoreError> {
     let mut content = store.read()?;
-    let Some(at) = content.remove(APPLIED_STATE) else {
-        return Ok(None);
-    };
+    let Some(at) = content.remove(APPLIED_STATE) else { return Ok(None) };
     let at = decode_applied_state(&at)?;
     let mut machine = Machine::default();
     for bytes in content.values() {
@@ -108,21 +107,17 @@ impl MemoryStore {
     /// Returns an independent copy: the content that a crash at this moment would leave.
     #[must_use]
     pub fn image(&self) -> Self {
-        Self(Arc::new(Mutex::new(self.content().clone())))
-    }
-
-    fn content(&self) -> std::sync::MutexGuard<'_, BTreeMap<Vec<u8>, Vec<u8>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Self(Arc::new(Mutex::new(lock(&self.0).clone())))
     }
 }
 
 impl StateStore for MemoryStore {
     fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StateStoreError> {
-        Ok(self.content().clone())
+        Ok(lock(&self.0).clone())
     }
 
     fn write(&self, changes: WriteBatch) -> Result<(), StateStoreError> {
-        let mut content = self.content();
+        let mut content = lock(&self.0);
         for (key, value) in changes.records {
             match value {
                 Some(value) => content.insert(key, value),
@@ -134,7 +129,7 @@ impl StateStore for MemoryStore {
     }
 
     fn reset(&self, changes: WriteBatch) -> Result<(), StateStoreError> {
-        self.content().clear();
+        lock(&self.0).clear();
         self.write(changes)
     }
 }
@@ -161,19 +156,15 @@ impl SledStore {
                 catch_sled_panic(|| open_sled(dir))?
             }
         };
-        *store.slot() = Some(db);
+        *lock(&store.db) = Some(db);
         Ok(store)
-    }
-
-    fn slot(&self) -> std::sync::MutexGuard<'_, Option<sled::Db>> {
-        self.db.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn with_db<T>(
         &self,
         act: impl FnOnce(&sled::Db) -> sled::Result<T>,
     ) -> Result<T, StateStoreError> {
-        match self.slot().as_ref() {
+        match lock(&self.db).as_ref() {
             Some(db) => catch_sled_panic(|| act(db)),
             None => Err(StateStoreError::Engine("closed".to_owned())),
         }
@@ -249,10 +240,10 @@ impl StateStore for SledStore {
     fn reset(&self, content: WriteBatch) -> Result<(), StateStoreError> {
         if !self.with_db(|db| Ok(db.is_empty())).unwrap_or(false) {
             // Close the database first: two handles on one directory conflict over its lock.
-            drop(self.slot().take());
+            drop(lock(&self.db).take());
             self.move_aside()?;
             let db = catch_sled_panic(|| open_sled(&self.dir))?;
-            *self.slot() = Some(db);
+            *lock(&self.db) = Some(db);
         }
         self.write(content)
     }
@@ -330,7 +321,7 @@ mod tests {
     fn undecodable_record_fails_the_load() {
         let store = MemoryStore::default();
         store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
-        if let Some(value) = store.content().values_mut().last() {
+        if let Some(value) = lock(&store.0).values_mut().last() {
             value.truncate(crate::codec::frame::HEADER_BYTES);
         }
         assert!(matches!(load(&store), Err(StateStoreError::Codec(_))));

@@ -13,9 +13,12 @@ use cryptorun_core::model::command::Command;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::clock::RateMeter;
+use cryptorun_platform::lock;
 use openraft_rt::{Instant, WatchReceiver};
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 /// How often `LogTime` is advanced while something can expire.
@@ -63,24 +66,15 @@ async fn publish_leadership(node: Arc<Inner>) {
             let anchor = *anchors.borrow_and_update();
             let may_propose =
                 leading && anchor.is_some_and(|anchor| anchor.leader == vote.leader_id);
-            Leadership {
-                leader: seen.current_leader,
-                term: vote.leader_id.term,
-                leading,
-                may_propose,
-            }
+            let (leader, term) = (seen.current_leader, vote.leader_id.term);
+            Leadership { leader, term, leading, may_propose }
         };
         let before = *node.leadership.borrow();
         if now.may_propose && !(before.may_propose && before.term == now.term) {
             // Append a tick as the leadership's second entry, before any proposal, so that `LogTime` advances.
             node.append_tick().await;
         }
-        node.leadership.send_if_modified(|known| {
-            *known != now && {
-                *known = now;
-                true
-            }
-        });
+        node.leadership.send_if_modified(|known| std::mem::replace(known, now) != now);
         if before.leader != now.leader || before.term != now.term {
             tracing::info!(leader = now.leader, term = now.term, leading = now.leading, "leader");
         }
@@ -174,11 +168,8 @@ async fn watch_quorum(node: Arc<Inner>) {
         }
         node.is_stalled.store(is_stalled, Ordering::Relaxed);
         let has_quorum = !is_stalled && age.is_some_and(|age| age < election_max * 2);
-        let mut lost = node.quorum_lost.lock().unwrap_or_else(PoisonError::into_inner);
-        *lost = match (has_quorum, *lost) {
-            (true, _) => None,
-            (false, since) => since.or(Some(now)),
-        };
+        let mut lost = lock(&node.quorum_lost);
+        *lost = if has_quorum { None } else { lost.or(Some(now)) };
     }
 }
 
@@ -213,9 +204,9 @@ async fn maintain_audit_log(node: Arc<Inner>) {
     loop {
         let gap = node.machine.inner().audit_gap.notified();
         drop(tokio::time::timeout(AUDIT_FETCH_INTERVAL, gap).await);
-        let audit = node.machine.inner().audit().clone();
+        let audit = node.machine.inner().audit.clone();
         let removed =
-            node.machine.inner().blocking().run(move || audit.remove_pruned_segments()).await;
+            node.machine.inner().blocking.run(move || audit.remove_pruned_segments()).await;
         match removed {
             Ok(0) => {}
             Ok(segments) => tracing::info!(segments, "pruning audit entries past their retention"),
@@ -224,12 +215,11 @@ async fn maintain_audit_log(node: Arc<Inner>) {
         for peer in node.other_members() {
             while let Some(missing) = missing_audit_range(&node) {
                 let before = missing.start;
-                if let Err(why) = fetch_audit_entries(&node, peer, missing.start, missing.end).await
-                {
-                    tracing::debug!(peer, why, "cannot fetch audit entries");
+                if let Err(error) = fetch_audit_entries(&node, peer, missing).await {
+                    tracing::debug!(peer, why = error.to_string(), "cannot fetch audit entries");
                     break;
                 }
-                if node.machine.inner().audit().last() < before {
+                if node.machine.inner().audit.last() < before {
                     break;
                 }
             }
@@ -237,31 +227,31 @@ async fn maintain_audit_log(node: Arc<Inner>) {
     }
 }
 
-fn missing_audit_range(node: &Inner) -> Option<std::ops::Range<u64>> {
+fn missing_audit_range(node: &Inner) -> Option<Range<u64>> {
     let machine = node.machine.inner();
-    machine.audit().missing(machine.with_machine(|machine| machine.audit_head().end.seq))
+    machine.audit.missing(machine.with_machine(|machine| machine.audit_head().end.seq))
 }
 
-async fn fetch_audit_entries(node: &Inner, peer: u64, from: u64, to: u64) -> Result<(), String> {
-    let text = |error: &dyn std::fmt::Display| error.to_string();
-    let count = u32::try_from(to - from).unwrap_or(u32::MAX).min(AUDIT_BATCH);
-    let body = rpc::encode_audit_fetch(from, count).map_err(|error| text(&error))?;
+async fn fetch_audit_entries(node: &Inner, peer: u64, range: Range<u64>) -> io::Result<()> {
+    let count = u32::try_from(range.end - range.start).unwrap_or(u32::MAX).min(AUDIT_BATCH);
+    let body = rpc::encode_audit_fetch(range.start, count).map_err(io::Error::other)?;
     let response = node.peers.call(peer, lane::AUDIT, body.into(), AUDIT_FETCH_TIMEOUT).await;
-    let bodies = response.map_err(|error| text(&error))?;
-    let mut bodies = rpc::decode_audit_entries(&bodies).map_err(|error| text(&error))?;
-    bodies.retain(|entry| entry.seq >= from && entry.seq < to);
+    let response = response.map_err(io::Error::other)?;
+    let mut bodies = rpc::decode_audit_entries(&response).map_err(io::Error::other)?;
+    bodies.retain(|entry| range.contains(&entry.seq));
     if bodies.is_empty() {
-        return Err("it has none".to_owned());
+        return Err(io::Error::other("it has none"));
     }
     let begins = node.machine.inner().with_machine(|machine| machine.audit_start().end);
-    let start = match from.saturating_sub(1) {
+    let start = match range.start.saturating_sub(1) {
         last if last == begins.seq => begins,
-        last => match node.read_audit(last, 1).await.map_err(|error| text(&error))?.pop() {
+        last => match node.read_audit(last, 1).await?.pop() {
             Some(AuditEntry { seq, hash, .. }) => Position { seq, hash },
-            None => return Err(format!("entry {last} is not here")),
+            None => return Err(io::Error::other(format!("entry {last} is not here"))),
         },
     };
-    audit::verify(start, &bodies).map_err(|seq| format!("entry {seq} does not fit the chain"))?;
-    node.machine.inner().audit().put(bodies);
+    audit::verify(start, &bodies)
+        .map_err(|seq| io::Error::other(format!("entry {seq} does not fit the chain")))?;
+    node.machine.inner().audit.put(bodies);
     Ok(())
 }

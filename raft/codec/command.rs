@@ -26,12 +26,8 @@ struct Head {
 /// # Errors
 /// The encoded entry would exceed [`ENTRY_MAX`].
 pub fn encode(entry: &Entry) -> Result<Vec<u8>, RaftCodecError> {
-    let head = Head {
-        stamp: entry.stamp,
-        actor: entry.actor.clone(),
-        via: entry.via,
-        request: entry.request.clone(),
-    };
+    let (actor, request) = (entry.actor.clone(), entry.request.clone());
+    let head = Head { stamp: entry.stamp, actor, via: entry.via, request };
     let bytes = frame::frame(FrameKind::Command, VERSION, |out| {
         out.extend_from_slice(&tag(&entry.command).to_le_bytes());
         let mut head_bytes = Vec::with_capacity(64);
@@ -39,18 +35,14 @@ pub fn encode(entry: &Entry) -> Result<Vec<u8>, RaftCodecError> {
         put_block(out, &head_bytes)?;
         Ok(put_payload(out, &entry.command)?)
     })?;
-    if bytes.len() > ENTRY_MAX {
-        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: ENTRY_MAX });
-    }
+    frame::ensure_size(bytes.len(), ENTRY_MAX)?;
     Ok(bytes)
 }
 
 /// # Errors
 /// The bytes are not an entry that this version can decode.
 pub fn decode(bytes: &[u8]) -> Result<Entry, RaftCodecError> {
-    if bytes.len() > ENTRY_MAX {
-        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: ENTRY_MAX });
-    }
+    frame::ensure_size(bytes.len(), ENTRY_MAX)?;
     let mut fields = FieldReader(frame::open(bytes, FrameKind::Command, VERSION)?);
     let tag = fields.u16()?;
     let Head { stamp, actor, via, request } = get(fields.block()?)?;

@@ -128,22 +128,23 @@ pub(crate) fn frame(
     Ok(out)
 }
 
-/// Returns the body of a frame that must span all of `bytes` and have this kind and version.
-pub(crate) fn open(bytes: &[u8], kind: FrameKind, version: u16) -> Result<&[u8], RaftCodecError> {
-    let (got, body, rest) = split(bytes, kind)?;
-    if !rest.is_empty() {
-        return Err(RaftCodecError::Trailing { bytes: rest.len() });
-    }
-    if got == version { Ok(body) } else { Err(RaftCodecError::Version { kind, version: got }) }
+/// Encodes one frame whose body is already encoded.
+pub(crate) fn wrap(kind: FrameKind, version: u16, body: &[u8]) -> Result<Vec<u8>, RaftCodecError> {
+    frame(kind, version, |out| {
+        out.extend_from_slice(body);
+        Ok(())
+    })
 }
 
-/// Validates the first frame, and returns its version, its body and the remaining bytes.
-pub(crate) fn split(bytes: &[u8], kind: FrameKind) -> Result<(u16, &[u8], &[u8]), RaftCodecError> {
+pub(crate) fn ensure_size(bytes: usize, limit: usize) -> Result<(), RaftCodecError> {
+    if bytes > limit { Err(RaftCodecError::TooLarge { bytes, limit }) } else { Ok(()) }
+}
+
+/// Returns the body of a frame that must span all of `bytes` and have this kind and version.
+pub(crate) fn open(bytes: &[u8], kind: FrameKind, version: u16) -> Result<&[u8], RaftCodecError> {
     let mut fields = FieldReader(bytes);
-    let got = fields.u8()?;
-    let version = fields.u16()?;
-    let length = fields.u32()? as usize;
-    let sum = fields.u32()?;
+    let (got, found) = (fields.u8()?, fields.u16()?);
+    let (length, sum) = (fields.u32()? as usize, fields.u32()?);
     if got != kind as u8 {
         return Err(RaftCodecError::WrongKind { want: kind, got });
     }
@@ -151,7 +152,8 @@ pub(crate) fn split(bytes: &[u8], kind: FrameKind) -> Result<(u16, &[u8], &[u8])
     if sum != checksum(&bytes[..7], body) {
         return Err(RaftCodecError::Checksum);
     }
-    Ok((version, body, fields.rest()))
+    fields.end()?;
+    if found == version { Ok(body) } else { Err(RaftCodecError::Version { kind, version: found }) }
 }
 
 fn checksum(head: &[u8], body: &[u8]) -> u32 {
@@ -163,12 +165,8 @@ pub(crate) struct FieldReader<'a>(pub &'a [u8]);
 
 impl<'a> FieldReader<'a> {
     pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], RaftCodecError> {
-        let (front, rest) = self
-            .0
-            .split_at_checked(count)
-            .ok_or(RaftCodecError::Short { need: count, have: self.0.len() })?;
-        self.0 = rest;
-        Ok(front)
+        let have = self.0.len();
+        self.0.split_off(..count).ok_or(RaftCodecError::Short { need: count, have })
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], RaftCodecError> {
@@ -222,11 +220,7 @@ impl<'a> FieldReader<'a> {
 
     /// Fails if any bytes remain unread.
     pub fn end(self) -> Result<(), RaftCodecError> {
-        if self.0.is_empty() {
-            Ok(())
-        } else {
-            Err(RaftCodecError::Trailing { bytes: self.0.len() })
-        }
+        self.0.is_empty().then_some(()).ok_or(RaftCodecError::Trailing { bytes: self.0.len() })
     }
 }
 
@@ -245,11 +239,7 @@ mod tests {
 
     #[test]
     fn every_truncation_and_bit_flip_is_detected() {
-        let bytes = frame(FrameKind::Forward, 3, |out| {
-            out.extend_from_slice(b"a body");
-            Ok(())
-        })
-        .expect("encodes");
+        let bytes = wrap(FrameKind::Forward, 3, b"a body").expect("encodes");
         assert_eq!(open(&bytes, FrameKind::Forward, 3), Ok(&b"a body"[..]));
         for cut in 0..bytes.len() {
             assert!(open(&bytes[..cut], FrameKind::Forward, 3).is_err(), "cut at {cut}");

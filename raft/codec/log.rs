@@ -7,6 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const VERSION: u16 = 1;
 
+pub(crate) const RECORD_KINDS: [FrameKind; 7] = [
+    FrameKind::LogVote,
+    FrameKind::LogAppend,
+    FrameKind::LogTruncate,
+    FrameKind::LogPurge,
+    FrameKind::LogCommitted,
+    FrameKind::LogDisk,
+    FrameKind::LogPeer,
+];
+
 /// One record of the on-disk Raft log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LogRecord {
@@ -42,61 +52,39 @@ impl LogRecord {
 }
 
 pub(crate) fn put_record(out: &mut Vec<u8>, record: &LogRecord) -> Result<(), RaftCodecError> {
-    frame::put_frame(out, record.kind(), VERSION, |out| match record {
-        LogRecord::Vote(vote) => {
-            put_vote(out, vote);
-            Ok(())
+    frame::put_frame(out, record.kind(), VERSION, |out| {
+        match record {
+            LogRecord::Vote(vote) => put_vote(out, vote),
+            LogRecord::Append(entries) => put_entries(out, entries)?,
+            LogRecord::Truncate(id) | LogRecord::Committed(id) => put_log_id_opt(out, id.as_ref()),
+            LogRecord::Purge(id) => put_log_id(out, id),
+            LogRecord::Disk(id) => put_disk(out, Some(*id)),
+            LogRecord::Peer { node, batches } => {
+                out.extend_from_slice(&node.to_le_bytes());
+                out.extend_from_slice(&batches.to_le_bytes());
+            }
         }
-        LogRecord::Append(entries) => put_entries(out, entries),
-        LogRecord::Truncate(id) | LogRecord::Committed(id) => {
-            put_log_id_opt(out, id.as_ref());
-            Ok(())
-        }
-        LogRecord::Purge(id) => {
-            put_log_id(out, id);
-            Ok(())
-        }
-        LogRecord::Disk(id) => {
-            put_disk(out, Some(*id));
-            Ok(())
-        }
-        LogRecord::Peer { node, batches } => {
-            out.extend_from_slice(&node.to_le_bytes());
-            out.extend_from_slice(&batches.to_le_bytes());
-            Ok(())
-        }
+        Ok(())
     })
 }
 
 pub fn decode_record(bytes: &[u8]) -> Result<LogRecord, RaftCodecError> {
-    let kind = FieldReader(bytes).u8()?;
-    let body = |kind| frame::open(bytes, kind, VERSION).map(FieldReader);
-    let (record, rest) = if kind == FrameKind::LogVote as u8 {
-        let mut fields = body(FrameKind::LogVote)?;
-        (LogRecord::Vote(get_vote(&mut fields)?), fields)
-    } else if kind == FrameKind::LogAppend as u8 {
-        let mut fields = body(FrameKind::LogAppend)?;
-        (LogRecord::Append(get_entries(&mut fields)?), fields)
-    } else if kind == FrameKind::LogTruncate as u8 {
-        let mut fields = body(FrameKind::LogTruncate)?;
-        (LogRecord::Truncate(get_log_id_opt(&mut fields)?), fields)
-    } else if kind == FrameKind::LogPurge as u8 {
-        let mut fields = body(FrameKind::LogPurge)?;
-        (LogRecord::Purge(get_log_id(&mut fields)?), fields)
-    } else if kind == FrameKind::LogCommitted as u8 {
-        let mut fields = body(FrameKind::LogCommitted)?;
-        (LogRecord::Committed(get_log_id_opt(&mut fields)?), fields)
-    } else if kind == FrameKind::LogDisk as u8 {
-        let mut fields = body(FrameKind::LogDisk)?;
-        let missing = || RaftCodecError::Body { why: "a disk without an id".to_owned() };
-        (LogRecord::Disk(get_disk(&mut fields)?.ok_or_else(missing)?), fields)
-    } else if kind == FrameKind::LogPeer as u8 {
-        let mut fields = body(FrameKind::LogPeer)?;
-        (LogRecord::Peer { node: fields.u64()?, batches: fields.u64()? }, fields)
-    } else {
-        return Err(RaftCodecError::Tag { what: "log record", tag: kind.into() });
+    let tag = FieldReader(bytes).u8()?;
+    let unknown = || RaftCodecError::Tag { what: "log record", tag: tag.into() };
+    let kind = RECORD_KINDS.into_iter().find(|kind| *kind as u8 == tag).ok_or_else(unknown)?;
+    let mut fields = FieldReader(frame::open(bytes, kind, VERSION)?);
+    let no_id = || RaftCodecError::Body { why: "a disk without an id".to_owned() };
+    let record = match kind {
+        FrameKind::LogVote => LogRecord::Vote(get_vote(&mut fields)?),
+        FrameKind::LogAppend => LogRecord::Append(get_entries(&mut fields)?),
+        FrameKind::LogTruncate => LogRecord::Truncate(get_log_id_opt(&mut fields)?),
+        FrameKind::LogPurge => LogRecord::Purge(get_log_id(&mut fields)?),
+        FrameKind::LogCommitted => LogRecord::Committed(get_log_id_opt(&mut fields)?),
+        FrameKind::LogDisk => LogRecord::Disk(get_disk(&mut fields)?.ok_or_else(no_id)?),
+        FrameKind::LogPeer => LogRecord::Peer { node: fields.u64()?, batches: fields.u64()? },
+        _ => return Err(unknown()),
     };
-    rest.end()?;
+    fields.end()?;
     Ok(record)
 }
 
@@ -180,11 +168,8 @@ pub(crate) fn put_membership(
 pub(crate) fn get_membership(fields: &mut FieldReader<'_>) -> Result<Membership, RaftCodecError> {
     let mut configs = Vec::new();
     for _ in 0..fields.u32()? {
-        let mut config = BTreeSet::new();
-        for _ in 0..fields.u32()? {
-            config.insert(fields.u64()?);
-        }
-        configs.push(config);
+        let voters = (0..fields.u32()?).map(|_| fields.u64());
+        configs.push(voters.collect::<Result<BTreeSet<_>, _>>()?);
     }
     let mut nodes = BTreeMap::new();
     let nodes_and_mark = fields.u32()?;
@@ -252,12 +237,8 @@ pub(crate) fn put_entries(out: &mut Vec<u8>, entries: &[LogEntry]) -> Result<(),
 }
 
 pub(crate) fn get_entries(fields: &mut FieldReader<'_>) -> Result<Vec<LogEntry>, RaftCodecError> {
-    // Do not preallocate from the untrusted count: a wrong count fails at the first missing entry.
-    let mut entries = Vec::new();
-    for _ in 0..fields.u32()? {
-        entries.push(get_entry(fields)?);
-    }
-    Ok(entries)
+    // Collecting results does not preallocate from the untrusted count: a wrong count fails at the first missing entry.
+    (0..fields.u32()?).map(|_| get_entry(fields)).collect()
 }
 
 /// Returns the approximate encoded size of an entry, for limiting message sizes.

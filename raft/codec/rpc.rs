@@ -77,9 +77,7 @@ pub(crate) fn encode_append(request: &AppendRequest) -> Result<Vec<u8>, RaftCode
         put_log_id_opt(out, request.leader_commit.as_ref());
         put_entries(out, &request.entries)
     })?;
-    if bytes.len() > MESSAGE_MAX {
-        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX });
-    }
+    frame::ensure_size(bytes.len(), MESSAGE_MAX)?;
     Ok(bytes)
 }
 
@@ -262,10 +260,7 @@ pub(crate) fn decode_transfer_reply(bytes: &[u8]) -> Result<TransferReply, RaftC
 
 /// Encodes a read index request. If `lease` is set, the leader may rely on its leader lease.
 pub(crate) fn encode_read_index(lease: bool) -> Result<Vec<u8>, RaftCodecError> {
-    frame::frame(FrameKind::ReadIndex, VERSION, |out| {
-        out.push(u8::from(lease));
-        Ok(())
-    })
+    frame::wrap(FrameKind::ReadIndex, VERSION, &[u8::from(lease)])
 }
 
 pub(crate) fn decode_read_index(bytes: &[u8]) -> Result<bool, RaftCodecError> {
@@ -273,11 +268,8 @@ pub(crate) fn decode_read_index(bytes: &[u8]) -> Result<bool, RaftCodecError> {
 }
 
 pub(crate) fn encode_read_index_reply(reply: ReadFrom) -> Result<Vec<u8>, RaftCodecError> {
-    frame::frame(FrameKind::ReadIndexResponse, VERSION, |out| {
-        out.extend_from_slice(&reply.index.to_le_bytes());
-        out.extend_from_slice(&reply.term.to_le_bytes());
-        Ok(())
-    })
+    let body = [reply.index.to_le_bytes(), reply.term.to_le_bytes()].concat();
+    frame::wrap(FrameKind::ReadIndexResponse, VERSION, &body)
 }
 
 pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ReadFrom, RaftCodecError> {
@@ -313,11 +305,8 @@ pub(crate) fn decode_progress(bytes: &[u8]) -> Result<Progress, RaftCodecError> 
 }
 
 pub(crate) fn encode_audit_fetch(from: u64, max: u32) -> Result<Vec<u8>, RaftCodecError> {
-    frame::frame(FrameKind::AuditFetch, VERSION, |out| {
-        out.extend_from_slice(&from.to_le_bytes());
-        out.extend_from_slice(&max.to_le_bytes());
-        Ok(())
-    })
+    let body = [&from.to_le_bytes()[..], &max.to_le_bytes()].concat();
+    frame::wrap(FrameKind::AuditFetch, VERSION, &body)
 }
 
 pub(crate) fn decode_audit_fetch(bytes: &[u8]) -> Result<(u64, u32), RaftCodecError> {
@@ -351,13 +340,8 @@ pub(crate) fn decode_audit_entries(bytes: &[u8]) -> Result<Vec<AuditEntry>, Raft
 
 /// Frames a forwarded request or response, whose content this crate does not interpret.
 pub fn encode_opaque(kind: FrameKind, bytes: &[u8]) -> Result<Vec<u8>, RaftCodecError> {
-    if bytes.len() > MESSAGE_MAX - 64 {
-        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX - 64 });
-    }
-    frame::frame(kind, VERSION, |out| {
-        out.extend_from_slice(bytes);
-        Ok(())
-    })
+    frame::ensure_size(bytes.len(), MESSAGE_MAX - 64)?;
+    frame::wrap(kind, VERSION, bytes)
 }
 
 pub fn decode_opaque(bytes: &[u8], kind: FrameKind) -> Result<&[u8], RaftCodecError> {
@@ -366,30 +350,14 @@ pub fn decode_opaque(bytes: &[u8], kind: FrameKind) -> Result<&[u8], RaftCodecEr
 
 pub(crate) fn put_meta(out: &mut Vec<u8>, meta: &SnapshotMeta) -> Result<(), RaftCodecError> {
     put_log_id_opt(out, meta.last_log_id.as_ref());
-    put_stored_membership(out, &meta.last_membership)
+    put_log_id_opt(out, meta.last_membership.log_id().as_ref());
+    put_membership(out, meta.last_membership.membership())
 }
 
 pub(crate) fn get_meta(fields: &mut FieldReader<'_>) -> Result<SnapshotMeta, RaftCodecError> {
-    Ok(SnapshotMeta {
-        last_log_id: get_log_id_opt(fields)?,
-        last_membership: get_stored_membership(fields)?,
-    })
-}
-
-pub(crate) fn put_stored_membership(
-    out: &mut Vec<u8>,
-    stored: &StoredMembership,
-) -> Result<(), RaftCodecError> {
-    let id: &Option<LogId> = stored.log_id();
-    put_log_id_opt(out, id.as_ref());
-    put_membership(out, stored.membership())
-}
-
-pub(crate) fn get_stored_membership(
-    fields: &mut FieldReader<'_>,
-) -> Result<StoredMembership, RaftCodecError> {
-    let id = get_log_id_opt(fields)?;
-    Ok(StoredMembership::new(id, get_membership(fields)?))
+    let last_log_id = get_log_id_opt(fields)?;
+    let last_membership = StoredMembership::new(get_log_id_opt(fields)?, get_membership(fields)?);
+    Ok(SnapshotMeta { last_log_id, last_membership })
 }
 
 fn decode_message<T>(
@@ -397,9 +365,7 @@ fn decode_message<T>(
     kind: FrameKind,
     body: impl FnOnce(&mut FieldReader<'_>) -> Result<T, RaftCodecError>,
 ) -> Result<T, RaftCodecError> {
-    if bytes.len() > MESSAGE_MAX {
-        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX });
-    }
+    frame::ensure_size(bytes.len(), MESSAGE_MAX)?;
     let mut fields = FieldReader(frame::open(bytes, kind, VERSION)?);
     let value = body(&mut fields)?;
     fields.end()?;

@@ -20,12 +20,9 @@ pub(crate) struct AppliedState {
     pub hash: Hash,
 }
 
-fn put_applied_state(
-    out: &mut Vec<u8>,
-    applied_state: &AppliedState,
-) -> Result<(), RaftCodecError> {
-    put_meta(out, &applied_state.meta)?;
-    out.extend_from_slice(&applied_state.hash.0);
+fn put_applied_state(out: &mut Vec<u8>, state: &AppliedState) -> Result<(), RaftCodecError> {
+    put_meta(out, &state.meta)?;
+    out.extend_from_slice(&state.hash.0);
     Ok(())
 }
 
@@ -33,10 +30,8 @@ fn get_applied_state(fields: &mut FieldReader<'_>) -> Result<AppliedState, RaftC
     Ok(AppliedState { meta: get_meta(fields)?, hash: Hash(fields.hash()?) })
 }
 
-pub(crate) fn encode_applied_state(
-    applied_state: &AppliedState,
-) -> Result<Vec<u8>, RaftCodecError> {
-    frame::frame(FrameKind::StoreMeta, VERSION, |out| put_applied_state(out, applied_state))
+pub(crate) fn encode_applied_state(state: &AppliedState) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::StoreMeta, VERSION, |out| put_applied_state(out, state))
 }
 
 pub(crate) fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, RaftCodecError> {

@@ -4,8 +4,9 @@
 
 use crate::node::Node;
 use cryptorun_core::model::record::RecordKey;
+use cryptorun_platform::lock;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 /// The changes since a subscriber last called [`ChangeFeed::take`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub struct ChangeFeed(Arc<Mutex<ChangedRecords>>);
 impl ChangeFeed {
     /// Returns and clears the changes since the last call, or since the subscription started.
     pub fn take(&self) -> ChangedRecords {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&self.0))
     }
 }
 
@@ -43,9 +44,7 @@ impl Subscribers {
     /// Subscribes to future changes of the records that `filter` selects.
     pub fn add(&self, filter: fn(&RecordKey) -> bool) -> ChangeFeed {
         let list = Arc::new(Mutex::default());
-        self.with_locked(|subscribers| {
-            subscribers.push(Subscriber { filter, list: Arc::downgrade(&list) })
-        });
+        lock(&self.0).push(Subscriber { filter, list: Arc::downgrade(&list) });
         ChangeFeed(list)
     }
 
@@ -62,29 +61,17 @@ impl Subscribers {
     }
 
     fn update_all(&self, change: impl Fn(fn(&RecordKey) -> bool, &mut ChangedRecords)) {
-        self.with_locked(|subscribers| {
-            subscribers.retain(|subscriber| {
-                let list = subscriber.list.upgrade();
-                if let Some(list) = &list {
-                    change(
-                        subscriber.filter,
-                        &mut list.lock().unwrap_or_else(PoisonError::into_inner),
-                    );
-                }
-                list.is_some()
-            });
+        lock(&self.0).retain(|subscriber| {
+            let list = subscriber.list.upgrade();
+            list.inspect(|list| change(subscriber.filter, &mut lock(list))).is_some()
         });
-    }
-
-    fn with_locked(&self, with: impl FnOnce(&mut Vec<Subscriber>)) {
-        with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
 impl Node {
     /// Subscribes to future changes, on this node, of the records that `filter` selects.
     pub fn changes(&self, filter: fn(&RecordKey) -> bool) -> ChangeFeed {
-        self.0.machine.inner().subscribers().add(filter)
+        self.0.machine.inner().subscribers.add(filter)
     }
 }
 
@@ -104,6 +91,6 @@ mod tests {
         assert!(changes.take().all);
         drop(changes);
         subscribers.record_all();
-        subscribers.with_locked(|subscribers| assert!(subscribers.is_empty()));
+        assert!(lock(&subscribers.0).is_empty());
     }
 }

@@ -1,22 +1,19 @@
 //! Tests that audit entries are stored in order and without gaps, and are removed once the cluster prunes them.
 
 use super::AuditLog;
+use crate::log_store::tests::driver;
 use cryptorun_core::model::audit::{AuditEntry, AuditHead};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::Stamp;
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::segments::{Owner, WriterMode};
-use cryptorun_platform::spawn::TokioSpawn;
+use cryptorun_platform::segments::Owner;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 fn open(disk: &SimDisk) -> AuditLog {
     let (disk, dir) = (Arc::new(disk.clone()), Path::new("audit"));
-    let sync_delay = Arc::new(|| Duration::from_millis(1));
-    let driver = WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay };
-    AuditLog::open(disk, dir, Owner::new(1, 1), Some(64 << 10), driver).unwrap()
+    AuditLog::open(disk, dir, Owner::new(1, 1), Some(64 << 10), driver()).unwrap()
 }
 
 fn entries(count: u64) -> Vec<AuditEntry> {

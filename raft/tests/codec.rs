@@ -19,9 +19,9 @@ use crate::types::{
     StoredMembership, Vote,
 };
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{ApproveRules, Command, ProposeRules};
+use cryptorun_core::model::command::{ApproveRules, Command, Deny, ProposeRules};
 use cryptorun_core::model::config::{CLUSTER_VERSION, Cluster};
-use cryptorun_core::model::record::Record;
+use cryptorun_core::model::record::{Record, RecordKey};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::rules::{self, Change, RuleChange, State};
 use cryptorun_core::types::position::Hash;
@@ -45,9 +45,7 @@ fn check_golden_file(
     let text = std::fs::read_to_string(&path).expect("the golden file is committed");
     let mut names = BTreeSet::new();
     for line in text.lines() {
-        let mut parts = line.splitn(3, '\t');
-        let mut part = || parts.next().expect("three parts");
-        let (name, bytes, value) = (part(), unhex(part()), part());
+        let (name, bytes, value) = split_golden_line(line);
         let (decoded, again) = check(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(decoded, value, "{file}: {name} decodes to something else");
         assert_eq!(hex(&again), hex(&bytes), "{file}: {name} re-encodes to different bytes");
@@ -66,14 +64,8 @@ fn updated_golden_text(
     check: Check,
 ) -> String {
     let old = std::fs::read_to_string(path).unwrap_or_default();
-    let mut lines: Vec<(String, Vec<u8>)> = old
-        .lines()
-        .map(|line| {
-            let mut parts = line.splitn(3, '\t');
-            let mut part = || parts.next().expect("three parts");
-            (part().to_owned(), unhex(part()))
-        })
-        .collect();
+    let known = old.lines().map(split_golden_line);
+    let mut lines: Vec<_> = known.map(|(name, bytes, _)| (name.to_owned(), bytes)).collect();
     for (name, bytes) in samples {
         if !lines.iter().any(|(known, _)| known == name) {
             lines.push((name.clone(), bytes.clone()));
@@ -84,6 +76,12 @@ fn updated_golden_text(
         format!("{name}\t{}\t{value}\n", hex(bytes))
     });
     shown.collect()
+}
+
+fn split_golden_line(line: &str) -> (&str, Vec<u8>, &str) {
+    let mut parts = line.splitn(3, '\t');
+    let mut part = || parts.next().expect("three parts");
+    (part(), unhex(part()), part())
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -97,17 +95,13 @@ fn unhex(text: &str) -> Vec<u8> {
 
 #[test]
 fn commands_keep_their_bytes() {
-    let samples: Vec<_> = samples::commands()
-        .into_iter()
-        .map(|command| {
-            let (tag, entry) = (command::tag(&command), samples::entry(command));
-            let name = command::TAGS.iter().find(|(known, _)| *known == tag).expect("has a tag").1;
-            (name.to_owned(), command::encode(&entry).expect("encodes"))
-        })
-        .chain(samples::restores().into_iter().map(|(name, command)| {
-            (name.to_owned(), command::encode(&samples::entry(command)).expect("encodes"))
-        }))
-        .collect();
+    let named = samples::commands().into_iter().map(|command| {
+        let tagged = command::TAGS.iter().find(|(tag, _)| *tag == command::tag(&command));
+        (tagged.expect("has a tag").1, command)
+    });
+    let encode = |command| command::encode(&samples::entry(command)).expect("encodes");
+    let all = named.chain(samples::restores());
+    let samples = all.map(|(name, command)| (name.to_owned(), encode(command))).collect();
     let names = check_golden_file("commands.v1.txt", samples, |bytes| {
         let entry = command::decode(bytes)?;
         Ok((format!("{entry:?}"), command::encode(&entry)?))
@@ -188,15 +182,12 @@ fn golden_command(name: &str) -> Command {
 
 #[test]
 fn records_keep_their_bytes() {
-    let mut samples = Vec::new();
-    let mut counts = BTreeMap::new();
+    let mut samples: Vec<(String, Vec<u8>)> = Vec::new();
     for record in samples::records() {
         let bytes = record::encode(&record).expect("encodes");
         let tag = bytes[frame::HEADER_BYTES];
         let name = record::TAGS.iter().find(|(known, _)| *known == tag).expect("has a tag").1;
-        let count = counts.entry(name).or_insert(0);
-        *count += 1;
-        if *count == 1 {
+        if !samples.iter().any(|(known, _)| known == name) {
             samples.push((name.to_owned(), bytes));
         }
     }
@@ -431,10 +422,7 @@ proptest! {
     fn arbitrary_bodies_in_good_frames_never_panic(
         kind in 0..KINDS.len(), body in prop::collection::vec(any::<u8>(), 0..300),
     ) {
-        let bytes = frame::frame(KINDS[kind], 1, |out| {
-            out.extend_from_slice(&body);
-            Ok(())
-        }).expect("encodes");
+        let bytes = frame::wrap(KINDS[kind], 1, &body).expect("encodes");
         decode_everything(&bytes);
     }
 
@@ -446,17 +434,13 @@ proptest! {
         let mut body = good[frame::HEADER_BYTES..].to_vec();
         let at = at.index(body.len());
         body[at] = byte;
-        let bytes = frame::frame(FrameKind::Command, 1, |out| {
-            out.extend_from_slice(&body);
-            Ok(())
-        }).expect("encodes");
+        let bytes = frame::wrap(FrameKind::Command, 1, &body).expect("encodes");
         decode_everything(&bytes);
     }
 }
 
 #[test]
 fn a_command_too_large_for_the_log_is_refused() {
-    use cryptorun_core::model::command::{Command, Deny};
     let reason = "x".repeat(ENTRY_MAX);
     let deny = Deny { promotion: cryptorun_core::model::promotion::PromotionId(1), reason };
     let result = Payload::new(samples::entry(Command::Deny(deny)));
@@ -465,7 +449,6 @@ fn a_command_too_large_for_the_log_is_refused() {
 
 #[test]
 fn record_keys_are_unique_and_numbers_sort_as_numbers() {
-    use cryptorun_core::model::record::RecordKey;
     let key = |number| record::encode_key(&RecordKey::Audit(number)).expect("encodes");
     assert!(key(9) < key(10) && key(255) < key(256));
     assert_ne!(key(9), record::encode_key(&RecordKey::Review(9)).expect("encodes"));
@@ -476,12 +459,10 @@ fn outdated_program_reports_what_to_install() {
     let at = |version| {
         let mut machine = Machine::default();
         for record in samples::records() {
-            match record {
-                Record::Cluster(cluster) => {
-                    machine.load(Record::Cluster(Cluster { version, ..cluster }));
-                }
-                other => machine.load(other),
-            }
+            machine.load(match record {
+                Record::Cluster(cluster) => Record::Cluster(Cluster { version, ..cluster }),
+                other => other,
+            });
         }
         Outdated::check(&machine)
     };

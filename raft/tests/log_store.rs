@@ -17,24 +17,18 @@ use openraft::storage::RaftLogStorageExt;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::time::Duration;
 
-fn driver() -> WriterMode {
-    WriterMode::Task {
-        spawn: Arc::new(TokioSpawn),
-        sync_delay: Arc::new(|| Duration::from_millis(1)),
-    }
+pub(crate) fn driver() -> WriterMode {
+    let sync_delay = Arc::new(|| Duration::from_millis(1));
+    WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay }
 }
 
 pub(crate) fn open(disk: &SimDisk) -> Result<LogStore, RaftStartError> {
-    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    LogStore::open(
-        disk,
-        Path::new("log"),
-        Owner::new(1, 1),
-        Some(64 << 10),
-        driver(),
-        Arc::new(NoGate),
-        new_disk_id(),
-    )
+    open_as(disk, 1, new_disk_id())
+}
+
+fn open_as(disk: &SimDisk, node: u64, id: DiskId) -> Result<LogStore, RaftStartError> {
+    let (disk, owner, gate) = (Arc::new(disk.clone()), Owner::new(1, node), Arc::new(NoGate));
+    LogStore::open(disk, Path::new("log"), owner, Some(64 << 10), driver(), gate, id)
 }
 
 fn new_disk_id() -> DiskId {
@@ -69,20 +63,18 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
 
 #[tokio::test(start_paused = true)]
 async fn openraft_storage_suite_passes() {
-    if let Err(error) = Suite::test_all(Builder).await {
-        panic!("{error}");
-    }
+    Suite::test_all(Builder).await.unwrap();
 }
 
-fn id(term: u64, index: u64) -> LogId {
+pub(crate) fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 1 }, index)
 }
 
-fn blank(term: u64, index: u64) -> LogEntry {
+pub(crate) fn blank(term: u64, index: u64) -> LogEntry {
     LogEntry { log_id: id(term, index), payload: EntryPayload::Blank }
 }
 
-async fn fill(log: &mut LogStore, term: u64, range: std::ops::Range<u64>) {
+pub(crate) async fn fill(log: &mut LogStore, term: u64, range: std::ops::Range<u64>) {
     let entries: Vec<LogEntry> = range.map(|index| blank(term, index)).collect();
     log.blocking_append(entries).await.expect("appends");
 }
@@ -113,13 +105,7 @@ async fn acknowledged_writes_survive_power_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn disk_id_survives_purges_but_not_a_wipe() {
-    let on = |disk: &SimDisk, seed| {
-        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (gate, size) = (Arc::new(NoGate), Some(64 << 10));
-        let (dir, owner) = (Path::new("log"), Owner::new(1, 1));
-        let drawn = DiskId::generate(&SeededRandom::new(seed));
-        LogStore::open(disk, dir, owner, size, driver(), gate, drawn).expect("opens")
-    };
+    let on = |disk: &SimDisk, id| open_as(disk, 1, DiskId::new(id).unwrap()).expect("opens");
     let disk = SimDisk::new();
     let mut log = on(&disk, 1);
     let first = log.disk();
@@ -174,9 +160,6 @@ async fn another_nodes_disk_is_refused() {
     let log = open(&disk).expect("opens");
     log.segments().close().await.expect("closes");
     disk.crash(Keep::Nothing);
-    let disk: Arc<dyn Disk> = Arc::new(disk.restarted());
-    let other = Owner::new(1, 2);
-    let (gate, size) = (Arc::new(NoGate), Some(64 << 10));
-    let opened = LogStore::open(disk, Path::new("log"), other, size, driver(), gate, new_disk_id());
+    let opened = open_as(&disk.restarted(), 2, new_disk_id());
     assert!(matches!(opened.err(), Some(RaftStartError::Log(_))));
 }

@@ -1,8 +1,7 @@
 use super::*;
-use crate::types::{LeaderId, LogEntry};
+use crate::log_store::tests::{blank, id};
 use async_trait::async_trait;
 use cryptorun_core::types::time::{Profile, Timing};
-use openraft::EntryPayload;
 use std::sync::Mutex;
 use tokio::sync::mpsc;
 
@@ -21,16 +20,16 @@ impl Peers for OnePeer {
     }
 }
 
-fn at(index: u64) -> LogId {
-    LogId::new(LeaderId { term: 1, node_id: 1 }, index)
-}
-
 /// Returns an append request with the entries after `prev` up to `last`, and this commit index.
 fn append(prev: u64, last: u64, committed: u64) -> AppendRequest {
     let vote = Vote::new_committed(1, 1);
-    let entry = |index| LogEntry { log_id: at(index), payload: EntryPayload::Blank };
-    let entries = (prev + 1..=last).map(entry).collect();
-    AppendRequest { vote, prev_log_id: Some(at(prev)), entries, leader_commit: Some(at(committed)) }
+    let entries = (prev + 1..=last).map(|index| blank(1, index)).collect();
+    AppendRequest {
+        vote,
+        prev_log_id: Some(id(1, prev)),
+        entries,
+        leader_commit: Some(id(1, committed)),
+    }
 }
 
 /// An append pipeline driven by the test: its input, the peer's end of the stream, and its responses.
@@ -110,12 +109,12 @@ async fn last_request_of_a_stream_is_not_deferred() {
     let begun = Instant::now();
     let answer = async {
         peer.rx.recv().await.expect("the request was sent");
-        let matched: StreamAppendResult<TypeConfig> = Ok(Some(at(5)));
+        let matched: StreamAppendResult<TypeConfig> = Ok(Some(id(1, 5)));
         let bytes = rpc::encode_append_reply(&matched).expect("it encodes");
         peer.tx.send(bytes.into()).await.expect("taken");
     };
     let (answered, ()) = tokio::join!(responses.next(), answer);
-    assert!(matches!(answered, Some(Ok(Ok(Some(id)))) if id == at(5)));
+    assert!(matches!(answered, Some(Ok(Ok(Some(last)))) if last == id(1, 5)));
     assert_eq!(begun.elapsed(), Duration::ZERO);
     assert!(responses.next().await.is_none());
 }

@@ -1,36 +1,22 @@
 use super::*;
 use crate::log_store::APPEND_ENTRIES_MAX;
-use crate::log_store::tests::open;
-use crate::types::{EntryPayload, LogEntry, Vote};
+use crate::log_store::tests::{blank, fill, id, open};
+use crate::types::Vote;
 use cryptorun_platform::disk::SimDisk;
-use openraft::storage::RaftLogStorageExt;
 
 const FOLLOWER: u64 = 2;
 
-fn id(term: u64, index: u64) -> LogId {
-    LogId::new(LeaderId { term, node_id: 1 }, index)
-}
-
-fn entry(log_id: LogId) -> LogEntry {
-    LogEntry { log_id, payload: EntryPayload::Blank }
-}
-
-fn log() -> LogStore {
-    open(&SimDisk::new()).expect("opens")
-}
-
 /// Returns the `NextIndex` of a node with an empty log.
 pub(crate) fn empty() -> NextIndex {
-    NextIndex::new(log())
+    NextIndex::new(open(&SimDisk::new()).expect("opens"))
 }
 
 /// Returns the `NextIndex` of a leader of term 9, whose own entries start at `own` and follow entries of term 1.
 async fn leading(own: u64) -> NextIndex {
-    let mut log = log();
-    let entries: Vec<_> = (0..own).map(|index| entry(id(1, index))).collect();
-    log.blocking_append(entries).await.expect("appends");
-    log.blocking_append([entry(id(9, own)), entry(id(9, own + 1))]).await.expect("appends");
-    NextIndex::new(log)
+    let mut next = empty();
+    fill(&mut next.log, 1, 0..own).await;
+    fill(&mut next.log, 9, own..own + 2).await;
+    next
 }
 
 /// Records a vote response, granted or not, in which the follower reports `end` as its last log id.
@@ -42,7 +28,7 @@ fn record_vote(next: &NextIndex, term: u64, granted: bool, end: LogId) {
 
 /// Returns the append with which openraft's binary search would probe at index `middle`.
 fn probe_at(middle: u64) -> AppendRequest {
-    let entries = vec![entry(id(1, middle + 1))];
+    let entries = vec![blank(1, middle + 1)];
     let prev_log_id = Some(id(1, middle));
     AppendRequest { vote: Vote::new_committed(9, 1), prev_log_id, entries, leader_commit: None }
 }

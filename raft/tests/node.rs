@@ -1,9 +1,10 @@
 //! Tests of a three-node cluster in one process, in which nodes call each other's service directly.
 
 use super::*;
-use crate::Proposal;
 use crate::settings::IoMode;
 use crate::state_store::MemoryStore;
+use crate::types::Vote;
+use crate::{Committed, Proposal, ProposeError};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
     Command, Found, OpenSession, Outcome, PauseScope, SetClusterVersion,
@@ -13,31 +14,16 @@ use cryptorun_core::model::notify::Notify;
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::model::users::{Actor, Grant, Person, Role};
+use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::types::time::{LogTime, Millis, Profile, WallTime};
 use cryptorun_core::wire::Consistency;
-use cryptorun_platform::clock::Clock;
-use cryptorun_platform::disk::{Disk, Keep, SimDisk};
+use cryptorun_platform::clock::{Clock, TokioClock};
+use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::identity::{Class, SpiffeId};
-use cryptorun_platform::net::{Duplex, Peer};
+use cryptorun_platform::net::{Duplex, Peer, ServiceError};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::TokioSpawn;
 use std::path::PathBuf;
-
-/// A clock that follows tokio's paused time.
-struct SimClock(tokio::time::Instant);
-
-impl Clock for SimClock {
-    fn boot(&self) -> BootTime {
-        BootTime(1_000_000_000) + self.0.elapsed()
-    }
-    fn raw(&self) -> Duration {
-        self.0.elapsed()
-    }
-    fn wall(&self) -> WallTime {
-        WallTime(1_735_689_600_000) + Millis::from(self.0.elapsed())
-    }
-}
 
 type Services = Arc<Mutex<BTreeMap<u64, Arc<dyn Service>>>>;
 
@@ -55,10 +41,7 @@ impl DirectPeers {
             return Err(CallError::Unreachable);
         }
         let service = services.get(&to).cloned().ok_or(CallError::Unreachable)?;
-        let member = member(self.me);
-        let id = SpiffeId::new("t", "test", Class::Node, member.region.as_str(), &member.name);
-        let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
-        Ok((service, Peer::named(addr, id.expect("is an id"))))
+        Ok((service, node_peer(self.me)))
     }
 }
 
@@ -84,6 +67,15 @@ impl Peers for DirectPeers {
     }
 }
 
+fn peer(class: Class, region: &str, name: &str) -> Peer {
+    let id = SpiffeId::new("t", "test", class, region, name).expect("is an id");
+    Peer::named(([127, 0, 0, 1], 1).into(), id)
+}
+
+fn node_peer(id: u64) -> Peer {
+    peer(Class::Node, member(id).region.as_str(), &member(id).name)
+}
+
 fn member(id: u64) -> Member {
     Member {
         region: format!("region-{id}").into(),
@@ -104,7 +96,7 @@ impl Cluster {
     async fn of_three() -> Self {
         let mut cluster = Self { services: Services::default(), starts: 0, nodes: BTreeMap::new() };
         for id in 1..=3 {
-            cluster.start(id, SimDisk::new(), MemoryStore::default()).await;
+            cluster.start(id, SimDisk::new()).await;
         }
         let members = (1..=3).map(|id| (id, cluster.member_with_disk(id))).collect();
         cluster.node(1).initialize(members).await.expect("initializes");
@@ -112,7 +104,17 @@ impl Cluster {
         cluster
     }
 
-    async fn start(&mut self, id: u64, disk: SimDisk, store: MemoryStore) {
+    async fn initialized() -> Self {
+        let cluster = Self::of_three().await;
+        cluster.initialize().await;
+        cluster
+    }
+
+    async fn start(&mut self, id: u64, disk: SimDisk) {
+        self.start_with_store(id, disk, MemoryStore::default()).await;
+    }
+
+    async fn start_with_store(&mut self, id: u64, disk: SimDisk, store: MemoryStore) {
         self.starts += 1;
         let known = (1..=4).map(|id| (id, member(id))).collect();
         let timing = Timing::of(Profile::Local);
@@ -120,12 +122,11 @@ impl Cluster {
         settings.io = IoMode::Tasks(Arc::new(|| Duration::from_millis(1)));
         settings.segment_bytes = Some(256 << 10);
         (settings.snapshot_every, settings.keep_entries) = (50, 10);
-        let on: Arc<dyn Disk> = Arc::new(disk.clone());
         let platform = Platform {
-            clock: Arc::new(SimClock(tokio::time::Instant::now())),
+            clock: Arc::new(TokioClock::new(WallTime(1_735_689_600_000))),
             random: Arc::new(SeededRandom::new(self.starts)),
             spawn: Arc::new(TokioSpawn),
-            disk: on,
+            disk: Arc::new(disk.clone()),
         };
         let peers = Arc::new(DirectPeers { me: id, services: self.services.clone() });
         let node = Node::start(settings, platform, peers, Arc::new(store)).await.expect("starts");
@@ -177,23 +178,8 @@ impl Cluster {
 
     async fn initialize(&self) -> Committed {
         let admin = Grant { role: Role::Admin, tier: None, region: None };
-        let config = ClusterConfig {
-            version: 1,
-            name: "test".to_owned(),
-            timing: Timing::of(Profile::Local),
-            regions: BTreeMap::new(),
-            people: BTreeMap::from([("root".into(), Person { grants: vec![admin] })]),
-            scopes: BTreeMap::new(),
-            limits: Limits::default(),
-            notify: Notify::default(),
-            traffic: Default::default(),
-            market: Default::default(),
-            services: Default::default(),
-            detection: Default::default(),
-            retention: Default::default(),
-        };
-        let found = Command::Found(Found { id: ClusterId(7), config });
-        self.propose(Actor::Node(1), found).await
+        let users = BTreeMap::from([("root".into(), Person { grants: vec![admin] })]);
+        self.propose(Actor::Node(1), initialize_command(Profile::Local, users)).await
     }
 
     async fn wait_until_caught_up(&self) {
@@ -205,12 +191,33 @@ impl Cluster {
     }
 }
 
-use crate::propose::Committed;
+fn initialize_command(profile: Profile, users: BTreeMap<OperatorId, Person>) -> Command {
+    let config = ClusterConfig {
+        version: 1,
+        name: "test".to_owned(),
+        timing: Timing::of(profile),
+        regions: BTreeMap::new(),
+        people: users,
+        scopes: BTreeMap::new(),
+        limits: Limits::default(),
+        notify: Notify::default(),
+        traffic: Default::default(),
+        market: Default::default(),
+        services: Default::default(),
+        detection: Default::default(),
+        retention: Default::default(),
+    };
+    Command::Found(Found { id: ClusterId(7), config })
+}
 
 fn open_session(number: u64) -> Command {
     let session = SessionKey { worker: "w".into(), boot: number };
     let addresses = WorkerAddresses::default();
     Command::OpenSession(OpenSession { session, region: "region-1".into(), addresses })
+}
+
+fn vote_request(from: u64, last: Option<LogId>) -> Vec<u8> {
+    rpc::encode_vote_request(&rpc::RequestVote::new(Vote::new(99, from), last)).expect("encodes")
 }
 
 fn request_key(number: u64) -> RequestKey {
@@ -243,7 +250,7 @@ async fn raised_version_is_stored_before_the_response() {
     let stores: BTreeMap<_, _> = (1..=3).map(|id| (id, MemoryStore::default())).collect();
     for (id, store) in &stores {
         let disk = cluster.crash(*id);
-        cluster.start(*id, disk, store.clone()).await;
+        cluster.start_with_store(*id, disk, store.clone()).await;
     }
     cluster.initialize().await;
     let leader = cluster.leader().await;
@@ -257,8 +264,7 @@ async fn raised_version_is_stored_before_the_response() {
 
 #[tokio::test(start_paused = true)]
 async fn proposal_is_in_flight_until_applied_or_cancelled() {
-    let cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let cluster = Cluster::initialized().await;
     let leader = cluster.node(cluster.leader().await);
     let mut appended = leader.appended();
     let shown = || leader.in_flight().into_values().map(|entry| entry.command.clone());
@@ -286,15 +292,14 @@ async fn followers_reject_proposals_and_name_the_leader() {
     let leader = cluster.leader().await;
     for (id, (node, _)) in cluster.nodes.iter().filter(|(id, _)| **id != leader) {
         let response = node.propose(Proposal::new(worker(), Command::Tick)).await;
-        let expected = crate::ProposeError::NotLeader { leader };
+        let expected = ProposeError::NotLeader { leader };
         assert_eq!(response, Err(expected), "node {id}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn log_time_counts_an_election_but_not_a_long_outage() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let begun = tokio::time::Instant::now();
     let before = cluster.propose(worker(), open_session(1)).await.stamp.log;
@@ -309,17 +314,16 @@ async fn log_time_counts_an_election_but_not_a_long_outage() {
     let second_disk = cluster.crash(second);
     tokio::time::sleep(Duration::from_secs(5)).await;
     // The restarted node's log is older, so the node that stayed up is elected.
-    cluster.start(dead, disk, MemoryStore::default()).await;
+    cluster.start(dead, disk).await;
     let later = cluster.propose(worker(), open_session(3)).await.stamp.log;
     assert!(later.since(after).0 < 300, "{after} {later}");
-    cluster.start(second, second_disk, MemoryStore::default()).await;
+    cluster.start(second, second_disk).await;
     cluster.wait_until_caught_up().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_a_wrong_clock_stamps_the_agreed_time_and_resigns() {
-    let cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let cluster = Cluster::initialized().await;
     let first = cluster.leader().await;
     let peers: Vec<u64> = cluster.nodes.keys().copied().filter(|id| *id != first).collect();
     let clock = cluster.node(first).clock();
@@ -339,14 +343,12 @@ async fn a_leader_with_a_wrong_clock_stamps_the_agreed_time_and_resigns() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_moves_on_request_and_before_a_shutdown() {
-    let cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let cluster = Cluster::initialized().await;
     let first = cluster.leader().await;
     let second = cluster.nodes.keys().copied().find(|id| *id != first).expect("three nodes");
     cluster.node(first).transfer_leader(second).await.expect("hands over");
     assert_eq!(cluster.leader().await, second);
     cluster.propose(worker(), open_session(1)).await;
-    lock(&cluster.services).contains_key(&second);
     cluster.node(second).shutdown().await;
     lock(&cluster.services).remove(&second);
     let third = cluster.node(first).leadership().borrow().leader;
@@ -355,8 +357,7 @@ async fn leadership_moves_on_request_and_before_a_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn lagging_node_receives_a_snapshot_and_missing_audit_entries() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     let away = cluster.nodes.keys().copied().find(|id| *id != 1).expect("three nodes");
     let away = if cluster.leader().await == away { 1 } else { away };
     let disk = cluster.crash(away);
@@ -366,7 +367,7 @@ async fn lagging_node_receives_a_snapshot_and_missing_audit_entries() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let leader = cluster.leader().await;
     assert!(cluster.node(leader).metrics().purged > Some(100), "the log was not purged");
-    cluster.start(away, disk, MemoryStore::default()).await;
+    cluster.start(away, disk).await;
     cluster.wait_until_caught_up().await;
     assert_eq!(cluster.node(away).state_hash(), cluster.node(leader).state_hash());
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -378,15 +379,14 @@ async fn lagging_node_receives_a_snapshot_and_missing_audit_entries() {
 
 #[tokio::test(start_paused = true)]
 async fn acknowledged_entries_survive_power_loss_on_all_nodes() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     let mut last = 0;
     for number in 1..90 {
         last = cluster.propose(worker(), open_session(number)).await.index;
     }
     let disks: Vec<(u64, SimDisk)> = (1..=3).map(|id| (id, cluster.crash(id))).collect();
     for (id, disk) in disks {
-        cluster.start(id, disk, MemoryStore::default()).await;
+        cluster.start(id, disk).await;
     }
     cluster.wait_until_caught_up().await;
     for (node, _) in cluster.nodes.values() {
@@ -399,17 +399,16 @@ async fn acknowledged_entries_survive_power_loss_on_all_nodes() {
 /// The last leader's followers campaign first. If all nodes restarted, one of them campaigns after the delay.
 #[tokio::test(start_paused = true)]
 async fn restarted_node_lets_other_nodes_campaign_first() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     let old = cluster.leader().await;
     let disk = cluster.crash(old);
-    cluster.start(old, disk, MemoryStore::default()).await;
+    cluster.start(old, disk).await;
     assert_ne!(cluster.leader().await, old);
     let all: Vec<u64> = cluster.nodes.keys().copied().collect();
     let disks: Vec<_> = all.iter().map(|id| (*id, cluster.crash(*id))).collect();
     let started = tokio::time::Instant::now();
     for (id, disk) in disks {
-        cluster.start(id, disk, MemoryStore::default()).await;
+        cluster.start(id, disk).await;
     }
     cluster.leader().await;
     let (took, longest) =
@@ -419,8 +418,7 @@ async fn restarted_node_lets_other_nodes_campaign_first() {
 
 #[tokio::test(start_paused = true)]
 async fn leader_with_full_disk_rejects_commands_resigns_and_recovers() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     cluster.wait_until_caught_up().await;
     let full = cluster.leader().await;
     let disk = cluster.nodes[&full].1.clone();
@@ -442,7 +440,7 @@ async fn leader_with_full_disk_rejects_commands_resigns_and_recovers() {
         last = cluster.propose(worker(), filler(number)).await.index;
     }
     match refused.expect("the log never needed another segment") {
-        Err(crate::ProposeError::NoSpace(short)) => {
+        Err(ProposeError::NoSpace(short)) => {
             assert!(short.path.starts_with("n"), "{short}");
             assert_eq!(short.free, Some(0));
         }
@@ -462,7 +460,7 @@ async fn leader_with_full_disk_rejects_commands_resigns_and_recovers() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.node(full).no_space(), None);
     let disk = cluster.crash(full);
-    cluster.start(full, disk, MemoryStore::default()).await;
+    cluster.start(full, disk).await;
     cluster.wait_until_caught_up().await;
     assert!(cluster.node(full).applied_index() >= last);
 }
@@ -471,14 +469,7 @@ async fn leader_with_full_disk_rejects_commands_resigns_and_recovers() {
 async fn votes_from_non_members_and_impersonators_are_rejected() {
     let cluster = Cluster::of_three().await;
     let service = cluster.node(1).service();
-    let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
-    let peer = |class, region: &str, name: &str| {
-        let id = SpiffeId::new("t", "test", class, region, name);
-        Peer::named(addr, id.expect("is an id"))
-    };
-    let vote = crate::types::Vote::new(99, 2);
-    let ask = crate::codec::rpc::RequestVote::new(vote, None);
-    let ask = crate::codec::rpc::encode_vote_request(&ask).expect("encodes");
+    let ask = vote_request(2, None);
     let body = cluster.node(2).0.disks.add_envelope(1, &ask);
     for stranger in [
         peer(Class::Worker, "region-2", "n2"),
@@ -494,15 +485,14 @@ async fn votes_from_non_members_and_impersonators_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn wiped_node_cannot_vote_until_it_rejoins_with_a_new_id() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     cluster.wait_until_caught_up().await;
     let leader = cluster.leader().await;
     let wiped = (1..=3).find(|id| *id != leader).expect("a follower");
     let other = (1..=3).find(|id| *id != leader && *id != wiped).expect("another");
 
     cluster.crash(wiped);
-    cluster.start(wiped, SimDisk::new(), MemoryStore::default()).await;
+    cluster.start(wiped, SimDisk::new()).await;
     let done = cluster.propose(worker(), open_session(1)).await;
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!(
@@ -516,16 +506,12 @@ async fn wiped_node_cannot_vote_until_it_rejoins_with_a_new_id() {
     tokio::time::sleep(Duration::from_secs(20)).await;
     let read = cluster.node(leader).read(Consistency::Linearizable).await;
     assert!(read.is_err(), "{read:?}");
-    cluster.start(other, disk, MemoryStore::default()).await;
+    cluster.start(other, disk).await;
     cluster.propose(worker(), open_session(2)).await;
 
     lock(&cluster.services).remove(&wiped);
     cluster.nodes.remove(&wiped);
-    cluster.start(4, SimDisk::new(), MemoryStore::default()).await;
-    let joining = cluster.member_with_disk(4);
-    let leader = cluster.leader().await;
-    cluster.node(leader).add_learner(4, joining).await.expect("follows");
-    cluster.node(leader).replace(wiped, 4).await.expect("votes in its place");
+    let leader = cluster.replace(wiped, 4).await;
     cluster.wait_until_caught_up().await;
     assert!(cluster.node(4).applied_index() >= done.index);
     let members = cluster.node(leader).members();
@@ -535,53 +521,41 @@ async fn wiped_node_cannot_vote_until_it_rejoins_with_a_new_id() {
 
 /// Helpers that send raw peer messages and replace members.
 impl Cluster {
-    async fn call_service(
-        &self,
-        from: u64,
-        to: u64,
-        kind: u8,
-        body: &[u8],
-    ) -> Result<Bytes, String> {
-        let Member { region, name, .. } = member(from);
-        let id = SpiffeId::new("t", "test", Class::Node, region.as_str(), &name).expect("is an id");
-        let peer = Peer::named(std::net::SocketAddr::from(([127, 0, 0, 1], 1)), id);
+    async fn call(&self, from: u64, to: u64, kind: u8, body: &[u8]) -> Result<Bytes, ServiceError> {
         let message = self.node(from).0.disks.add_envelope(to, body);
-        self.node(to).service().call(&peer, kind, message).await.map_err(|no| no.0)
+        self.node(to).service().call(&node_peer(from), kind, message).await
     }
 
-    /// Starts node `new` and makes it a voter in place of `old`.
-    async fn replace(&mut self, old: u64, new: u64) {
-        self.start(new, SimDisk::new(), MemoryStore::default()).await;
+    /// Starts node `new` and makes it a voter in place of `old`. Returns the leader.
+    async fn replace(&mut self, old: u64, new: u64) -> u64 {
+        self.start(new, SimDisk::new()).await;
         let joining = self.member_with_disk(new);
         let leader = self.leader().await;
         self.node(leader).add_learner(new, joining).await.expect("follows");
         self.node(leader).replace(old, new).await.expect("votes in its place");
+        leader
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn replaced_node_is_rejected_even_if_still_configured() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     let leader = cluster.leader().await;
     let old = (1..=3).find(|id| *id != leader).expect("a follower");
-    let ask = crate::codec::rpc::encode_read_index(false).expect("encodes");
-    assert!(cluster.call_service(old, leader, lane::READ_INDEX, &ask).await.is_ok());
+    let ask = rpc::encode_read_index(false).expect("encodes");
+    assert!(cluster.call(old, leader, lane::READ_INDEX, &ask).await.is_ok());
     cluster.replace(old, 4).await;
-    let vote = crate::codec::rpc::RequestVote::new(crate::types::Vote::new(99, old), None);
-    let vote = crate::codec::rpc::encode_vote_request(&vote).expect("encodes");
+    let vote = vote_request(old, None);
     for (kind, body) in [(lane::READ_INDEX, &ask), (lane::FORWARD, &ask), (lane::VOTE, &vote)] {
-        let response =
-            cluster.call_service(old, leader, kind, body).await.expect_err("is rejected");
-        assert!(response.ends_with("is not a member"), "{response}");
+        let response = cluster.call(old, leader, kind, body).await.expect_err("is rejected");
+        assert!(response.0.ends_with("is not a member"), "{response}");
     }
-    assert!(cluster.call_service(4, leader, lane::READ_INDEX, &ask).await.is_ok());
+    assert!(cluster.call(4, leader, lane::READ_INDEX, &ask).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn returning_member_follows_a_leader_that_joined_meanwhile() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     let first = cluster.leader().await;
     let [away, old] = [1, 2].map(|step| (first + step - 1) % 3 + 1);
     let disk = cluster.crash(away);
@@ -589,7 +563,7 @@ async fn returning_member_follows_a_leader_that_joined_meanwhile() {
     cluster.crash(old);
     cluster.node(first).transfer_leader(4).await.expect("hands over");
     let last = cluster.propose(worker(), open_session(1)).await.index;
-    cluster.start(away, disk, MemoryStore::default()).await;
+    cluster.start(away, disk).await;
     let caught_up = cluster.node(away).wait_applied(last, Duration::from_secs(30)).await;
     caught_up.expect("catches up with the new leader");
     // The returned node counts as a voter: the two remaining nodes form a quorum.
@@ -599,17 +573,16 @@ async fn returning_member_follows_a_leader_that_joined_meanwhile() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_follower_does_not_vote_during_the_leader_lease() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let mut cluster = Cluster::initialized().await;
     cluster.wait_until_caught_up().await;
     let leader = cluster.leader().await;
     let [follower, third] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
     let disk = cluster.crash(follower);
     // Disconnect all nodes, so that only the messages sent below are delivered.
     lock(&cluster.services).clear();
-    cluster.start(follower, disk, MemoryStore::default()).await;
+    cluster.start(follower, disk).await;
     lock(&cluster.services).clear();
-    let progress = crate::codec::rpc::Progress {
+    let progress = rpc::Progress {
         own_batches: None,
         peer_batches: 0,
         applied: 0,
@@ -617,23 +590,21 @@ async fn restarted_follower_does_not_vote_during_the_leader_lease() {
         wants_floor: false,
         floor: None,
     };
-    let progress = crate::codec::rpc::encode_progress(&progress).expect("encodes");
-    cluster.call_service(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
+    let progress = rpc::encode_progress(&progress).expect("encodes");
+    cluster.call(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
     let last = cluster.node(third).0.log.last_and_purged().0;
-    let ask = crate::codec::rpc::RequestVote::new(crate::types::Vote::new(99, third), last);
-    let ask = crate::codec::rpc::encode_vote_request(&ask).expect("encodes");
+    let ask = vote_request(third, last);
     let read = cluster.node(leader).read(Consistency::Lease).await;
     assert!(read.is_ok(), "{read:?}");
     for kind in [lane::PRE_VOTE, lane::VOTE] {
-        let response = cluster.call_service(third, follower, kind, &ask).await;
+        let response = cluster.call(third, follower, kind, &ask).await;
         assert!(response.is_err(), "another may lead while {leader} still serves lease reads");
     }
     tokio::time::sleep(Timing::of(Profile::Local).election_max.to_duration()).await;
     let read = cluster.node(leader).read(Consistency::Lease).await;
     assert!(read.is_err(), "{read:?}");
-    let response =
-        cluster.call_service(third, follower, lane::VOTE, &ask).await.expect("is answered");
-    assert!(crate::codec::rpc::decode_vote_reply(&response).expect("decodes").vote_granted);
+    let response = cluster.call(third, follower, lane::VOTE, &ask).await.expect("is answered");
+    assert!(rpc::decode_vote_reply(&response).expect("decodes").vote_granted);
 }
 
 /// Restarts a cluster that uses real files, threads, sled and real time. The test never waits by sleeping.
@@ -656,40 +627,19 @@ async fn state_survives_a_restart_on_real_disks_and_sled() {
         lock(&services).insert(id, node.service());
         node
     };
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(id).await);
-    }
+    let nodes = [start(1).await, start(2).await, start(3).await];
     let members = (1..=3).map(|id| (id, member(id))).collect();
     nodes[0].initialize(members).await.expect("initializes");
     let mut leadership = nodes[0].leadership();
     leadership.wait_for(|now| now.may_propose).await.expect("leads");
-    let config = ClusterConfig {
-        version: 1,
-        name: "test".to_owned(),
-        timing: Timing::of(Profile::Near),
-        regions: BTreeMap::new(),
-        people: BTreeMap::new(),
-        scopes: BTreeMap::new(),
-        limits: Limits::default(),
-        notify: Notify::default(),
-        traffic: Default::default(),
-        market: Default::default(),
-        services: Default::default(),
-        detection: Default::default(),
-        retention: Default::default(),
-    };
-    let found = Command::Found(Found { id: ClusterId(7), config });
+    let found = initialize_command(Profile::Near, BTreeMap::new());
     let done = nodes[0].propose(Proposal::new(Actor::Node(1), found)).await.expect("commits");
     assert_eq!(done.answer, Ok(Outcome::Done));
     let mut last = done.index;
     for number in 1..=300 {
-        let done = {
-            let request = Some(request_key(number));
-            let keyed = Proposal { request, ..Proposal::new(worker(), open_session(number)) };
-            nodes[0].propose(keyed).await
-        };
-        last = done.expect("commits").index;
+        let request = Some(request_key(number));
+        let keyed = Proposal { request, ..Proposal::new(worker(), open_session(number)) };
+        last = nodes[0].propose(keyed).await.expect("commits").index;
     }
     for node in &nodes {
         node.wait_applied(last, Duration::from_secs(20)).await.expect("applies");
@@ -705,10 +655,7 @@ async fn state_survives_a_restart_on_real_disks_and_sled() {
         node.shutdown().await;
     }
     drop(nodes);
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(id).await);
-    }
+    let nodes = [start(1).await, start(2).await, start(3).await];
     for node in &nodes {
         node.wait_applied(last, Duration::from_secs(20)).await.expect("applies again");
         assert_eq!(node.with_machine(known), before);
@@ -718,8 +665,7 @@ async fn state_survives_a_restart_on_real_disks_and_sled() {
 
 /// Returns a cluster, its leader, a follower with an earlier image of its disk, and the other follower.
 async fn cluster_with_old_disk_image() -> (Cluster, u64, (u64, SimDisk), u64) {
-    let cluster = Cluster::of_three().await;
-    cluster.initialize().await;
+    let cluster = Cluster::initialized().await;
     let version = Command::SetClusterVersion(SetClusterVersion { version: CLUSTER_VERSION });
     cluster.propose(Actor::Person("root".into()), version).await.answer.expect("is raised");
     cluster.wait_until_caught_up().await;
@@ -745,7 +691,7 @@ async fn assert_no_leader_for_a_minute(cluster: &Cluster) {
 async fn restored_node_catches_up_and_counts_again() {
     let (mut cluster, _, (old, image), other) = cluster_with_old_disk_image().await;
     cluster.crash(old);
-    cluster.start(old, image, MemoryStore::default()).await;
+    cluster.start(old, image).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.node(other).conditions(), BTreeMap::new());
     cluster.crash(other);
@@ -760,19 +706,17 @@ async fn restored_node_does_not_elect_a_leader_that_lacks_what_it_acknowledged()
     let acknowledged = cluster.propose(worker(), open_session(9)).await;
     let complete = cluster.crash(leader);
     cluster.crash(old);
-    cluster.start(old, image, MemoryStore::default()).await;
-    cluster.start(other, lagging, MemoryStore::default()).await;
+    cluster.start(old, image).await;
+    cluster.start(other, lagging).await;
     assert_no_leader_for_a_minute(&cluster).await;
     assert_eq!(cluster.node(other).conditions(), [(old, NodeCondition::Restored)].into());
 
-    cluster.start(leader, complete, MemoryStore::default()).await;
+    cluster.start(leader, complete).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     for (node, _) in cluster.nodes.values() {
         assert!(node.hash_at(acknowledged.index).is_some() && node.conditions().is_empty());
-        assert_eq!(
-            node.hash_at(acknowledged.index),
-            cluster.node(leader).hash_at(acknowledged.index)
-        );
+        let expected = cluster.node(leader).hash_at(acknowledged.index);
+        assert_eq!(node.hash_at(acknowledged.index), expected);
     }
 }
 
@@ -785,7 +729,7 @@ async fn two_restored_nodes_stop_the_cluster() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     for (id, disk) in [(old, image), (other, second.restarted())] {
         cluster.crash(id);
-        cluster.start(id, disk, MemoryStore::default()).await;
+        cluster.start(id, disk).await;
     }
     tokio::time::sleep(Duration::from_secs(30)).await;
     let node = cluster.node(leader);
@@ -799,7 +743,7 @@ async fn two_restored_nodes_stop_the_cluster() {
 async fn wiped_node_is_reported_by_its_peers() {
     let (mut cluster, leader, (old, _), _) = cluster_with_old_disk_image().await;
     cluster.crash(old);
-    cluster.start(old, SimDisk::new(), MemoryStore::default()).await;
+    cluster.start(old, SimDisk::new()).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.node(leader).conditions(), [(old, NodeCondition::Wiped)].into());
 }

@@ -185,10 +185,10 @@ impl<E: From<ApiError>> Client<E> {
                         }
                         return Ok(value);
                     }
-                    Err(e) => tried.push(FailedEndpoint {
-                        endpoint: self.endpoints[at].clone(),
-                        cause: format!("cannot decode its response: {e}"),
-                    }),
+                    Err(e) => tried.push(FailedEndpoint::new(
+                        &self.endpoints[at],
+                        format!("cannot decode its response: {e}"),
+                    )),
                 },
                 EndpointOutcome::No(problem) => return Err(ApiError::Refused(problem)),
                 EndpointOutcome::Later(failure) | EndpointOutcome::Open(failure) => {
@@ -262,15 +262,10 @@ impl<E: From<ApiError>> Client<E> {
                     no if (400..429).contains(&no.status) => {
                         return Err(ApiError::Refused(Box::new(no)).into());
                     }
-                    later => {
-                        tried.push(FailedEndpoint {
-                            endpoint: endpoint.clone(),
-                            cause: later.detail,
-                        });
-                    }
+                    later => tried.push(FailedEndpoint::new(endpoint, later.detail)),
                 },
                 Err(SendError::NotSent(cause) | SendError::NoAnswer(cause)) => {
-                    tried.push(FailedEndpoint { endpoint: endpoint.clone(), cause });
+                    tried.push(FailedEndpoint::new(endpoint, cause));
                 }
             }
         }
@@ -311,34 +306,24 @@ impl<E: From<ApiError>> Client<E> {
                 }
             }
         }
-        EndpointOutcome::Later(FailedEndpoint {
-            endpoint: endpoint.to_owned(),
-            cause: format!("redirected more than {REDIRECTS_MAX} times, last to {at}"),
-        })
+        let cause = format!("redirected more than {REDIRECTS_MAX} times, last to {at}");
+        EndpointOutcome::Later(FailedEndpoint::new(endpoint, cause))
     }
 }
 
 fn unreachable_error(tried: Vec<FailedEndpoint>) -> ApiError {
-    ApiError::Unreachable {
-        tried,
-        hint: Some(
-            "nothing was changed, and it is safe to retry; to query one node without a quorum: cryptorun \
-             status --local"
-                .to_owned(),
-        ),
-    }
+    let hint = "nothing was changed, and it is safe to retry; to query one node without a quorum: \
+                cryptorun status --local";
+    ApiError::Unreachable { tried, hint: Some(hint.to_owned()) }
 }
 
 fn decode_accepted(reply: &Reply, key: &str) -> Result<Accepted, ApiError> {
     if reply.body.is_empty() {
         return Ok(Accepted { index: 0, outcome: Outcome::Done });
     }
-    serde_json::from_slice(&reply.body).map_err(|e| ApiError::Unknown {
-        key: key.to_owned(),
-        tried: vec![FailedEndpoint {
-            endpoint: "answer".to_owned(),
-            cause: format!("accepted, but the response cannot be decoded: {e}"),
-        }],
+    serde_json::from_slice(&reply.body).map_err(|e| {
+        let cause = format!("accepted, but the response cannot be decoded: {e}");
+        ApiError::Unknown { key: key.to_owned(), tried: vec![FailedEndpoint::new("answer", cause)] }
     })
 }
 
@@ -373,13 +358,9 @@ fn problem_of(reply: &Reply) -> Problem {
 
 /// Percent-encodes a value for use in a query string.
 pub fn query(value: &str) -> String {
-    value
-        .bytes()
-        .map(|b| match b {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                char::from(b).to_string()
-            }
-            other => format!("%{other:02X}"),
-        })
-        .collect()
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    value.bytes().map(encode).collect()
 }

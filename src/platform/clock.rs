@@ -5,11 +5,13 @@
 //! with another host's without an error bound.
 
 use std::ops::{Add, Sub};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use cryptorun_core::types::time::{Millis, WallTime};
 use rustix::time::{ClockId, clock_gettime};
+
+use crate::lock;
 
 /// Nanoseconds since this host booted, including time suspended. Meaningless on another host or after a reboot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -71,9 +73,8 @@ pub struct ManualClock(Mutex<ManualTime>);
 struct ManualTime {
     boot: BootTime,
     raw: Duration,
-    wall_ms: u64,
-    /// Sub-millisecond remainder of the wall time, in nanoseconds.
-    wall_remainder_ns: u64,
+    /// Time since the Unix epoch.
+    wall: Duration,
 }
 
 impl ManualClock {
@@ -81,63 +82,44 @@ impl ManualClock {
     /// computed by subtraction.
     pub fn new(wall: WallTime) -> Self {
         let second = Duration::from_secs(1);
-        Self(Mutex::new(ManualTime {
-            boot: BootTime(nanos(second)),
-            raw: second,
-            wall_ms: wall.0,
-            wall_remainder_ns: 0,
-        }))
+        let wall = Duration::from_millis(wall.0);
+        Self(Mutex::new(ManualTime { boot: BootTime(nanos(second)), raw: second, wall }))
     }
 
     /// Advances boot, raw and wall time by the same amount.
     pub fn advance(&self, by: Duration) {
-        let mut time = self.time();
-        time.move_boot_and_wall(by);
-        time.raw += by;
+        let mut time = lock(&self.0);
+        *time = ManualTime { boot: time.boot + by, raw: time.raw + by, wall: time.wall + by };
     }
 
     /// Simulates a host suspend: boot and wall time advance, and raw time does not.
     pub fn sleep(&self, by: Duration) {
-        self.time().move_boot_and_wall(by);
+        let mut time = lock(&self.0);
+        (time.boot, time.wall) = (time.boot + by, time.wall + by);
     }
 
     /// Steps the wall clock, as an operator or a time server might.
     pub fn set_wall(&self, wall: WallTime) {
-        let mut time = self.time();
-        time.wall_ms = wall.0;
-        time.wall_remainder_ns = 0;
+        lock(&self.0).wall = Duration::from_millis(wall.0);
     }
 
     /// Sets the boot clock forward or backward, as restoring a VM image does.
     pub fn set_boot(&self, boot: BootTime) {
-        self.time().boot = boot;
-    }
-
-    fn time(&self) -> MutexGuard<'_, ManualTime> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl ManualTime {
-    fn move_boot_and_wall(&mut self, by: Duration) {
-        self.boot = self.boot + by;
-        let rest = self.wall_remainder_ns + nanos(by);
-        self.wall_ms += rest / 1_000_000;
-        self.wall_remainder_ns = rest % 1_000_000;
+        lock(&self.0).boot = boot;
     }
 }
 
 impl Clock for ManualClock {
     fn boot(&self) -> BootTime {
-        self.time().boot
+        lock(&self.0).boot
     }
 
     fn raw(&self) -> Duration {
-        self.time().raw
+        lock(&self.0).raw
     }
 
     fn wall(&self) -> WallTime {
-        WallTime(self.time().wall_ms)
+        WallTime(Millis::from(lock(&self.0).wall).0)
     }
 }
 
@@ -165,7 +147,7 @@ impl Clock for TokioClock {
     }
 
     fn wall(&self) -> WallTime {
-        self.wall + Millis(u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX))
+        self.wall + Millis::from(self.since.elapsed())
     }
 }
 
@@ -256,36 +238,29 @@ mod tests {
         assert!(clock.wall() > WallTime(1_600_000_000_000));
     }
 
-    /// A test clock whose boot time runs fast by the `ppm` passed to `run`.
-    struct SlewedClock(ManualClock);
-    impl SlewedClock {
-        fn run(&self, meter: &mut RateMeter, seconds: u64, ppm: u64) -> Option<i64> {
-            let mut answer = None;
-            for _ in 0..seconds {
-                self.0.advance(Duration::from_secs(1));
-                self.0.sleep(Duration::from_micros(ppm));
-                answer = meter.observe(&self.0);
-            }
-            answer
-        }
+    /// Advances the clock with its boot time fast by `ppm`, and returns the meter's last result.
+    fn slew(clock: &ManualClock, meter: &mut RateMeter, seconds: u64, ppm: u64) -> Option<i64> {
+        (0..seconds).fold(None, |_, _| {
+            clock.advance(Duration::from_secs(1));
+            clock.sleep(Duration::from_micros(ppm));
+            meter.observe(clock)
+        })
     }
 
     #[test]
     fn rate_meter_tracks_the_current_slew_rate() {
-        let clock = SlewedClock(ManualClock::new(WallTime(0)));
-        let mut meter = RateMeter::default();
-        assert_eq!(clock.run(&mut meter, 5, 400), None);
-        assert_eq!(clock.run(&mut meter, 100, 400), Some(400));
-        assert_eq!(clock.run(&mut meter, 700, 0), Some(0));
+        let (clock, mut meter) = (ManualClock::new(WallTime(0)), RateMeter::default());
+        assert_eq!(slew(&clock, &mut meter, 5, 400), None);
+        assert_eq!(slew(&clock, &mut meter, 100, 400), Some(400));
+        assert_eq!(slew(&clock, &mut meter, 700, 0), Some(0));
     }
 
     #[test]
     fn suspend_is_not_mistaken_for_a_fast_clock() {
-        let clock = SlewedClock(ManualClock::new(WallTime(0)));
-        let mut meter = RateMeter::default();
-        clock.run(&mut meter, 60, 0);
-        clock.0.sleep(Duration::from_secs(3600));
-        assert_eq!(clock.run(&mut meter, 5, 0), None);
-        assert_eq!(clock.run(&mut meter, 60, 0), Some(0));
+        let (clock, mut meter) = (ManualClock::new(WallTime(0)), RateMeter::default());
+        slew(&clock, &mut meter, 60, 0);
+        clock.sleep(Duration::from_secs(3600));
+        assert_eq!(slew(&clock, &mut meter, 5, 0), None);
+        assert_eq!(slew(&clock, &mut meter, 60, 0), Some(0));
     }
 }

@@ -124,9 +124,7 @@ impl TcpDial {
     async fn open(&self, to: &Endpoint, stream: TcpStream) -> io::Result<Box<dyn ByteStream>> {
         stream.set_nodelay(true)?;
         match self.poll_interval {
-            Some(poll_interval) => {
-                self.wrap_tls(to, PolledStream::new(stream, poll_interval)?).await
-            }
+            Some(interval) => self.wrap_tls(to, PolledStream::new(stream, interval)?).await,
             None => self.wrap_tls(to, stream).await,
         }
     }
@@ -169,10 +167,8 @@ mod tests {
     fn urls_parse_to_host_port_and_tls() {
         let endpoint = |host: &str, port, tls| Ok(Endpoint { host: host.into(), port, tls });
         assert_eq!(Endpoint::of("wss://ws.kraken.com/v2"), endpoint("ws.kraken.com", 443, true));
-        assert_eq!(
-            Endpoint::of("ws://127.0.0.1:9001/?client=us"),
-            endpoint("127.0.0.1", 9001, false)
-        );
+        let with_query = Endpoint::of("ws://127.0.0.1:9001/?client=us");
+        assert_eq!(with_query, endpoint("127.0.0.1", 9001, false));
         assert_eq!(Endpoint::of("http://[::1]:80/"), endpoint("::1", 80, false));
         assert!(matches!(Endpoint::of("ftp://host/"), Err(UrlError::Scheme { .. })));
         assert!(matches!(Endpoint::of("/path"), Err(UrlError::Scheme { .. })));

@@ -139,5 +139,4 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 #[cfg(test)]
-#[path = "disk/contract.rs"]
 mod contract;

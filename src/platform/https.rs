@@ -9,13 +9,13 @@
 //! Redirects, cookies, retries and endpoint selection are left to callers, because they depend on the meaning of the
 //! request.
 
-use crate::boxed;
+use crate::{boxed, lock};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{BoxStream, StreamExt};
+use futures_util::stream::{BoxStream, StreamExt, try_unfold};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -23,10 +23,11 @@ use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderVal
 use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::tls::{ClientTls, DialError, Expect, Protocol, TlsStore, error_chain, refused_by_peer};
 
+use sse::Parser;
 pub use sse::{Event, Events};
 
 mod sse;
@@ -109,10 +110,7 @@ pub enum Cause {
 
 impl HttpError {
     pub fn is_safe_to_retry(&self) -> bool {
-        match self {
-            Self::NotSent { .. } => true,
-            Self::NoAnswer { .. } | Self::NotEvents { .. } => false,
-        }
+        matches!(self, Self::NotSent { .. })
     }
 
     pub fn cause(&self) -> Option<&Cause> {
@@ -129,12 +127,8 @@ type Outgoing = hyper::Request<Full<Bytes>>;
 /// Pooling HTTPS client. Clones are cheap and share the connection pool.
 #[derive(Clone)]
 pub struct HttpsClient {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
-    tls: ClientTls,
-    idle: Mutex<BTreeMap<String, Vec<PooledConnection>>>,
+    tls: Arc<ClientTls>,
+    idle: Arc<Mutex<BTreeMap<String, Vec<PooledConnection>>>>,
 }
 
 struct PooledConnection {
@@ -157,8 +151,7 @@ enum AttemptOutcome {
 
 impl HttpsClient {
     pub fn new(tls: &Arc<TlsStore>, expect: Expect) -> Self {
-        let tls = tls.client(expect, Protocol::Http);
-        Self { inner: Arc::new(Inner { tls, idle: Mutex::default() }) }
+        Self { tls: Arc::new(tls.client(expect, Protocol::Http)), idle: Arc::default() }
     }
 
     /// Sends `request` to `endpoint` (`host:port`) and waits up to `timeout` for the complete response.
@@ -192,13 +185,19 @@ impl HttpsClient {
             request = request.header("last-event-id", id);
         }
         let (answer, connection) = self.send_request(endpoint, request, deadline).await?;
-        let is_events = answer
-            .headers()
-            .get(CONTENT_TYPE)
-            .is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
+        let content_type = answer.headers().get(CONTENT_TYPE);
+        let is_events =
+            content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
         if answer.status() == StatusCode::OK && is_events {
             let sender = connection.map(|connection| connection.sender);
-            return Ok(Events::new(endpoint, answer.into_body(), sender, idle));
+            let (endpoint, body) = (endpoint.to_owned(), answer.into_body());
+            return Ok(Events {
+                endpoint,
+                body,
+                parser: Parser::default(),
+                idle,
+                _connection: sender,
+            });
         }
         let response = read_whole(endpoint, answer, deadline).await?;
         self.return_to_pool(endpoint, connection);
@@ -221,13 +220,10 @@ impl HttpsClient {
         }
         // The stream owns the connection, because dropping the connection would close it.
         let state = (http_body_util::BodyDataStream::new(answer.into_body()), connection);
-        let chunks =
-            futures_util::stream::try_unfold(state, move |(mut body, connection)| async move {
-                let next = tokio::time::timeout(idle, body.next())
-                    .await
-                    .map_err(|_| Cause::Timeout(idle))?;
-                Ok(next.transpose().map_err(Cause::Http)?.map(|bytes| (bytes, (body, connection))))
-            });
+        let chunks = try_unfold(state, move |(mut body, connection)| async move {
+            let next = timeout(idle, body.next()).await.map_err(|_| Cause::Timeout(idle))?;
+            Ok(next.transpose().map_err(Cause::Http)?.map(|bytes| (bytes, (body, connection))))
+        });
         Ok(Ok(chunks.boxed()))
     }
 
@@ -264,17 +260,14 @@ impl HttpsClient {
         endpoint: &str,
         deadline: Deadline,
     ) -> Result<PooledConnection, HttpError> {
-        let tls = &self.inner.tls;
+        let tls = &self.tls;
         // Read the generation before dialing, so that a concurrent reload at worst discards the connection early.
         let generation = *tls.store().changes().borrow();
         let within = CONNECT_TIMEOUT.min(deadline.at.saturating_duration_since(Instant::now()));
-        let stream = tls
-            .dial(endpoint, within)
-            .await
-            .map_err(|error| not_sent(endpoint, Cause::Dial(Box::new(error))))?;
-        let (sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| not_sent(endpoint, Cause::Http(error)))?;
+        let dialed = tls.dial(endpoint, within).await;
+        let stream = dialed.map_err(|error| not_sent(endpoint, Cause::Dial(Box::new(error))))?;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = handshake.map_err(|e| not_sent(endpoint, Cause::Http(e)))?;
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             // The receiver may already have been dropped.
@@ -285,8 +278,8 @@ impl HttpsClient {
 
     /// Takes the most recently used idle connection to `endpoint`, discarding closed and stale ones.
     fn take_idle(&self, endpoint: &str) -> Option<PooledConnection> {
-        let generation = *self.inner.tls.store().changes().borrow();
-        let mut idle = self.idle();
+        let generation = *self.tls.store().changes().borrow();
+        let mut idle = lock(&self.idle);
         let pooled = idle.get_mut(endpoint)?;
         pooled.retain(|idle| {
             !idle.sender.is_closed()
@@ -302,7 +295,7 @@ impl HttpsClient {
 
     fn return_to_pool(&self, endpoint: &str, connection: Option<PooledConnection>) {
         let Some(mut connection) = connection else { return };
-        let mut idle = self.idle();
+        let mut idle = lock(&self.idle);
         if idle.values().map(Vec::len).sum::<usize>() >= IDLE_CONNECTIONS_MAX
             || connection.sender.is_closed()
         {
@@ -310,10 +303,6 @@ impl HttpsClient {
         }
         connection.idle_since = Instant::now();
         idle.entry(endpoint.to_owned()).or_default().push(connection);
-    }
-
-    fn idle(&self) -> MutexGuard<'_, BTreeMap<String, Vec<PooledConnection>>> {
-        self.inner.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -333,10 +322,7 @@ fn no_answer(endpoint: &str, cause: Cause) -> HttpError {
 }
 
 fn cause_of(error: hyper::Error) -> Cause {
-    match refused_by_peer(&error) {
-        Some(reason) => Cause::Refused(reason),
-        None => Cause::Http(error),
-    }
+    refused_by_peer(&error).map_or(Cause::Http(error), Cause::Refused)
 }
 
 fn outgoing(endpoint: &str, request: Request) -> Result<Outgoing, HttpError> {

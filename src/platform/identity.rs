@@ -86,45 +86,32 @@ impl SpiffeId {
         region: &str,
         id: &str,
     ) -> Result<Self, IdentityError> {
-        let made = Self {
-            trust_domain: trust_domain.to_owned(),
-            cluster: cluster.to_owned(),
-            class,
-            region: region.to_owned(),
-            id: id.to_owned(),
-        };
-        made.check()?;
-        Ok(made)
+        let [trust_domain, cluster, region, id] =
+            [trust_domain, cluster, region, id].map(str::to_owned);
+        let identity = Self { trust_domain, cluster, class, region, id };
+        identity.check().map(|()| identity)
     }
 
     /// Validates the fields as `FromStr` does. They are public, so they may have been set directly.
     pub fn check(&self) -> Result<(), IdentityError> {
         let lower = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
-        if !is_name(&self.trust_domain, lower) {
-            return Err(IdentityError::Part {
-                part: "trust domain",
-                text: self.trust_domain.clone(),
-                allowed: "a-z 0-9 . _ -",
-            });
-        }
+        check_part("trust domain", &self.trust_domain, lower, "a-z 0-9 . _ -")?;
         let any = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
-        for (part, text) in [("cluster", &self.cluster), ("region", &self.region), ("id", &self.id)]
-        {
-            if !is_name(text, any) {
-                return Err(IdentityError::Part {
-                    part,
-                    text: text.clone(),
-                    allowed: "A-Z a-z 0-9 . _ -",
-                });
-            }
-        }
-        Ok(())
+        let parts = [("cluster", &self.cluster), ("region", &self.region), ("id", &self.id)];
+        parts.iter().try_for_each(|(part, text)| check_part(part, text, any, "A-Z a-z 0-9 . _ -"))
     }
 }
 
-fn is_name(text: &str, allowed: impl Fn(u8) -> bool) -> bool {
+fn check_part(
+    part: &'static str,
+    text: &str,
+    is_allowed: fn(u8) -> bool,
+    allowed: &'static str,
+) -> Result<(), IdentityError> {
     // Reject `.` and `..` to prevent path traversal.
-    !matches!(text, "" | "." | "..") && text.len() <= PART_BYTES_MAX && text.bytes().all(allowed)
+    let is_name = !matches!(text, "" | "." | "..") && text.len() <= PART_BYTES_MAX;
+    let error = || IdentityError::Part { part, text: text.to_owned(), allowed };
+    (is_name && text.bytes().all(is_allowed)).then_some(()).ok_or_else(error)
 }
 
 impl fmt::Display for SpiffeId {
@@ -161,13 +148,8 @@ mod tests {
             let id = SpiffeId::new("trading.example", "prod", class, "us-east-1", "n1").unwrap();
             assert_eq!(id.to_string().parse(), Ok(id));
         }
-        assert_eq!(
-            "spiffe://trading.example/cryptorun/prod/person/eu-west-1/ana"
-                .parse::<SpiffeId>()
-                .unwrap()
-                .class,
-            Class::Person
-        );
+        let ana = "spiffe://trading.example/cryptorun/prod/person/eu-west-1/ana";
+        assert_eq!(ana.parse::<SpiffeId>().unwrap().class, Class::Person);
     }
 
     #[test]

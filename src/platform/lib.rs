@@ -49,7 +49,7 @@ mod testkit;
 pub use async_recursion::async_recursion as boxed;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::{Clock, SystemClock};
 use disk::{Disk, RealDisk};
@@ -75,4 +75,9 @@ impl Platform {
             disk: Arc::new(RealDisk::new(root)),
         }
     }
+}
+
+/// Locks a mutex even if another thread panicked while holding it.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

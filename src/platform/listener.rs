@@ -8,24 +8,22 @@
 //!    changed). A peer whose handshake overlapped a reload is verified again.
 //! 4. One identity can hold only a share of the connections.
 
-use crate::boxed;
+use crate::{boxed, lock};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tokio::net::TcpSocket;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 use futures_util::task::AtomicWaker;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::warn;
@@ -216,12 +214,12 @@ impl AbortSignal {
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.is_aborted.load(Ordering::Acquire) { Err(untrusted_peer_error()) } else { Ok(()) }
+        if self.is_aborted.load(Ordering::Acquire) {
+            let reason = "closing a connection whose certificate is no longer valid";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
+        }
+        Ok(())
     }
-}
-
-fn lock(live: &Mutex<ConnectionRegistry>) -> MutexGuard<'_, ConnectionRegistry> {
-    live.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// State of the task that accepts connections.
@@ -299,10 +297,10 @@ impl Acceptor {
     }
 
     fn abort_untrusted(&self, suspect: impl Fn(&OpenConnection) -> bool) {
-        for connection in
-            lock(&self.live).connections.values().filter(|connection| suspect(connection))
-        {
-            if !self.tls.is_still_trusted(&connection.peer, &connection.chain) {
+        for connection in lock(&self.live).connections.values() {
+            if suspect(connection)
+                && !self.tls.is_still_trusted(&connection.peer, &connection.chain)
+            {
                 connection.abort_signal.abort();
             }
         }
@@ -376,13 +374,6 @@ impl MtlsIo {
     pub fn protocol(&self) -> Option<&[u8]> {
         self.stream.get_ref().1.alpn_protocol()
     }
-}
-
-fn untrusted_peer_error() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::ConnectionAborted,
-        "closing a connection whose certificate is no longer valid",
-    )
 }
 
 impl AsyncRead for MtlsIo {

@@ -14,7 +14,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use crate::lock;
 
 /// Content type of [`Metrics::render`]'s text.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -28,7 +30,7 @@ macro_rules! families {
         /// All metric families. Clones are cheap and share their values.
         #[derive(Clone)]
         pub struct Metrics {
-            $($(#[doc = $help])+ pub $field: $kind<{ arity(&[$($label),*]) }>,)*
+            $($(#[doc = $help])+ pub $field: $kind<{ <[&str]>::len(&[$($label),*]) }>,)*
             collectors: Arc<Mutex<Vec<Collector>>>,
             dropped: Arc<AtomicU64>,
         }
@@ -157,10 +159,6 @@ families! {
     Counter state_divergence_total = "cryptorun_state_divergence_total" [];
     /// Samples dropped because a family already held its limit of series.
     Counter metric_series_dropped_total = "cryptorun_metric_series_dropped_total" [];
-}
-
-const fn arity(labels: &[&str]) -> usize {
-    labels.len()
 }
 
 type Collector = Box<dyn Fn(&Metrics) + Send + Sync>;
@@ -318,52 +316,24 @@ impl<const N: usize> Family<N> {
             page.push_str(name);
             for (at, (label, value)) in labels.iter().zip(values).enumerate() {
                 page.push(if at == 0 { '{' } else { ',' });
-                let _ = write!(page, "{label}=\"{}\"", Escaped(value));
+                let _ = write!(page, "{label}=\"{}\"", escape_label(value));
             }
             if N > 0 {
                 page.push('}');
             }
             let bits = cell.load(Ordering::Relaxed);
-            let _ = match *kind {
-                "gauge" => writeln!(page, " {}", Number(f64::from_bits(bits))),
+            let _ = match (*kind, f64::from_bits(bits)) {
+                ("gauge", f64::INFINITY) => writeln!(page, " +Inf"),
+                ("gauge", f64::NEG_INFINITY) => writeln!(page, " -Inf"),
+                ("gauge", value) => writeln!(page, " {value}"),
                 _ => writeln!(page, " {bits}"),
             };
         }
     }
 }
 
-struct Escaped<'a>(&'a str);
-
-impl std::fmt::Display for Escaped<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for c in self.0.chars() {
-            match c {
-                '\\' => f.write_str("\\\\")?,
-                '"' => f.write_str("\\\"")?,
-                '\n' => f.write_str("\\n")?,
-                other => f.write_char(other)?,
-            }
-        }
-        Ok(())
-    }
-}
-
-struct Number(f64);
-
-impl std::fmt::Display for Number {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.0 {
-            x if x == f64::INFINITY => f.write_str("+Inf"),
-            x if x == f64::NEG_INFINITY => f.write_str("-Inf"),
-            x if x.is_nan() => f.write_str("NaN"),
-            x => write!(f, "{x}"),
-        }
-    }
-}
-
-/// Locks a mutex, ignoring poisoning: a panic cannot leave metric values inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn escape_label(value: &str) -> String {
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 #[cfg(test)]

@@ -70,15 +70,9 @@ pub enum CallError {
 #[error("{0}")]
 pub struct ServiceError(pub String);
 
-impl From<String> for ServiceError {
-    fn from(text: String) -> Self {
-        Self(text)
-    }
-}
-
-impl From<&str> for ServiceError {
-    fn from(text: &str) -> Self {
-        Self(text.to_owned())
+impl<T: Into<String>> From<T> for ServiceError {
+    fn from(text: T) -> Self {
+        Self(text.into())
     }
 }
 

@@ -26,6 +26,28 @@ pub enum PemError {
     Damaged { path: PathBuf, why: String },
 }
 
+/// The reason why a file is not valid PEM. The text follows the file's name in a message.
+#[derive(Debug, thiserror::Error)]
+pub enum PemDefect {
+    #[error("the first line of a block is damaged")]
+    BeginLine,
+    #[error("the last line of a block {0} is missing or damaged")]
+    EndLine(String),
+    #[error("the line {0:?} should begin or end a block and is damaged")]
+    Delimiter(String),
+    #[error("a block {0} does not end before the next begins")]
+    Unterminated(String),
+    #[error("a block {0} in it is damaged: {1}")]
+    Body(String, pem::Error),
+    #[error("it holds a block {0}, which is not understood{hint}", hint = conversion_hint(.0))]
+    Unsupported(String),
+    #[error(
+        "it is binary, not PEM text: convert it with `openssl x509` (or `crl`, `pkey`) \
+         `-inform DER -in FILE`, a .pfx with `openssl pkcs12 -nodes -in FILE`"
+    )]
+    Binary,
+}
+
 /// The blocks of a PEM file, grouped by kind in file order.
 #[derive(Debug, Default)]
 pub struct PemBlocks {
@@ -41,12 +63,11 @@ impl PemBlocks {
     pub fn read(path: &Path) -> Result<Self, PemError> {
         let file = std::fs::read(path)
             .map_err(|source| PemError::Unreadable { path: path.to_owned(), source })?;
-        Self::parse(&file).map_err(|why| PemError::Damaged { path: path.to_owned(), why })
+        Self::parse(&file)
+            .map_err(|defect| PemError::Damaged { path: path.to_owned(), why: defect.to_string() })
     }
 
-    /// # Errors
-    /// Describes the defect, in words that follow the file's name in a message.
-    pub fn parse(file: &[u8]) -> Result<Self, String> {
+    pub fn parse(file: &[u8]) -> Result<Self, PemDefect> {
         let text = decode_text(file);
         let mut blocks = Self::default();
         let mut rest = text.as_str();
@@ -55,13 +76,13 @@ impl PemBlocks {
             let label = block.split_once("-----").map(|(label, _)| label);
             let label = label
                 .filter(|label| label.chars().all(|c| c.is_ascii_alphanumeric() || c == ' '))
-                .ok_or("the first line of a block is damaged")?;
+                .ok_or(PemDefect::BeginLine)?;
             let end = format!("-----END {label}-----");
             let (body, after) = block[label.len() + 5..]
                 .split_once(&end)
-                .ok_or_else(|| format!("the last line of a block {label} is missing or damaged"))?;
+                .ok_or_else(|| PemDefect::EndLine(label.to_owned()))?;
             if body.contains("-----") {
-                return Err(format!("a block {label} does not end before the next begins"));
+                return Err(PemDefect::Unterminated(label.to_owned()));
             }
             blocks.add_block(label, body)?;
             rest = after;
@@ -69,17 +90,13 @@ impl PemBlocks {
         reject_damaged_delimiters(rest)?;
         match file {
             // Every DER certificate, revocation list and PKCS#12 file starts with these bytes.
-            [0x30, 0x80..=0xff, ..] if rest.len() == text.len() => Err(
-                "it is binary, not PEM text: convert it with `openssl x509` (or `crl`, `pkey`) \
-                 `-inform DER -in FILE`, a .pfx with `openssl pkcs12 -nodes -in FILE`"
-                    .to_owned(),
-            ),
+            [0x30, 0x80..=0xff, ..] if rest.len() == text.len() => Err(PemDefect::Binary),
             _ => Ok(blocks),
         }
     }
 
-    fn add_block(&mut self, label: &str, body: &str) -> Result<(), String> {
-        let damaged = |error: pem::Error| format!("a block {label} in it is damaged: {error}");
+    fn add_block(&mut self, label: &str, body: &str) -> Result<(), PemDefect> {
+        let unsupported = || PemDefect::Unsupported(label.to_owned());
         let kind = match label {
             "X509 CERTIFICATE" => "CERTIFICATE",
             "NEW CERTIFICATE REQUEST" => "CERTIFICATE REQUEST",
@@ -101,31 +118,28 @@ impl PemBlocks {
         }
         let data: String = data.concat().split(char::is_whitespace).collect();
         let section = format!("{BEGIN}{kind}-----\n{data}\n-----END {kind}-----\n");
-        let read = <(SectionKind, Vec<u8>)>::from_pem_slice(section.as_bytes());
-        match read {
+        match <(SectionKind, Vec<u8>)>::from_pem_slice(section.as_bytes()) {
             Ok((SectionKind::Certificate, der)) => self.certificates.push(der.into()),
             Ok((SectionKind::Crl, der)) => self.crls.push(der.into()),
             Ok((SectionKind::Csr, der)) => self.requests.push(der.into()),
             Ok((SectionKind::PublicKey, _)) => {}
-            Ok((kind, der)) => match PrivateKeyDer::from_pem(kind, der) {
-                Some(key) => self.keys.push(key),
-                None => return Err(unsupported_block_message(label)),
-            },
-            Err(pem::Error::NoItemsFound) => return Err(unsupported_block_message(label)),
-            Err(error) => return Err(damaged(error)),
+            Ok((kind, der)) => {
+                self.keys.push(PrivateKeyDer::from_pem(kind, der).ok_or_else(unsupported)?)
+            }
+            Err(pem::Error::NoItemsFound) => return Err(unsupported()),
+            Err(error) => return Err(PemDefect::Body(label.to_owned(), error)),
         }
         Ok(())
     }
 }
 
-fn unsupported_block_message(label: &str) -> String {
-    let instead = match label {
+fn conversion_hint(label: &str) -> &'static str {
+    match label {
         "TRUSTED CERTIFICATE" => ": write it with `openssl x509 -in FILE`",
         "PKCS7" | "CMS" => ": take the certificates out with `openssl pkcs7 -print_certs -in FILE`",
         "OPENSSH PRIVATE KEY" => ", a key of ssh: write it with `ssh-keygen -p -m PKCS8 -f FILE`",
         _ => "",
-    };
-    format!("it holds a block {label}, which is not understood{instead}")
+    }
 }
 
 /// Decodes a file as text, dropping byte-order marks and zero bytes. This also handles ASCII encoded as UTF-16, even in
@@ -136,7 +150,7 @@ pub fn decode_text(file: &[u8]) -> String {
 }
 
 /// Fails if text outside a block contains a damaged BEGIN or END line. Any other text is allowed.
-fn reject_damaged_delimiters(text: &str) -> Result<(), String> {
+fn reject_damaged_delimiters(text: &str) -> Result<(), PemDefect> {
     let remains = |line: &&str| {
         let (line, dashes) = (line.trim().to_uppercase(), ['-', '–', '—', '−']);
         let words = line.trim_matches(dashes);
@@ -145,10 +159,7 @@ fn reject_damaged_delimiters(text: &str) -> Result<(), String> {
             && LABELS.iter().any(|label| words.ends_with(label))
     };
     match text.split(['\n', '\r']).find(remains) {
-        Some(line) => Err(format!(
-            "the line {:?} should begin or end a block and is damaged",
-            line.trim().chars().take(80).collect::<String>()
-        )),
+        Some(line) => Err(PemDefect::Delimiter(line.trim().chars().take(80).collect())),
         None => Ok(()),
     }
 }
@@ -156,6 +167,7 @@ fn reject_damaged_delimiters(text: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::Class;
     use crate::pki::Authority;
     use crate::testkit::{CLUSTER, DOMAIN, id, one_hour_validity};
 
@@ -196,11 +208,10 @@ mod tests {
             ("out of JSON", format!("{}{}", json(&a), json(&b)).into()),
             ("a bag's attributes", format!("Bag Attributes\n  x: 01\n{a}Key: <none>\n{b}").into()),
         ];
+        let parse = |list: &String| CertificateRevocationListDer::from_pem_slice(list.as_bytes());
+        let expected = [&a, &b].map(|list| parse(list).unwrap());
         for (form, file) in forms {
             let read = PemBlocks::parse(&file).unwrap_or_else(|why| panic!("{form}: {why}"));
-            let expected: Vec<_> = [&a, &b]
-                .map(|list| CertificateRevocationListDer::from_pem_slice(list.as_bytes()).unwrap())
-                .into();
             assert_eq!(read.crls, expected, "{form}");
         }
     }
@@ -219,20 +230,17 @@ mod tests {
             (format!("{a}{}", b.replace("X509 CRL", "DELTA CRL")), "DELTA CRL, which is not"),
             (a.replace("X509 CRL", "TRUSTED CERTIFICATE"), "openssl x509"),
         ] {
-            let refused = PemBlocks::parse(file.as_bytes()).expect_err(why);
+            let refused = PemBlocks::parse(file.as_bytes()).expect_err(why).to_string();
             assert!(refused.contains(why), "{refused}");
         }
         let binary = CertificateRevocationListDer::from_pem_slice(a.as_bytes()).unwrap();
-        assert!(PemBlocks::parse(&binary).expect_err("no text").contains("it is binary"));
+        assert!(PemBlocks::parse(&binary).unwrap_err().to_string().contains("it is binary"));
     }
 
     #[test]
     fn key_parameters_are_skipped_and_encrypted_keys_are_detected() {
         let authority = Authority::new(DOMAIN, CLUSTER).unwrap();
-        let key = authority
-            .issue(&id(crate::identity::Class::Node, "n1"), one_hour_validity())
-            .unwrap()
-            .key_pem;
+        let key = authority.issue(&id(Class::Node, "n1"), one_hour_validity()).unwrap().key_pem;
         let parameters =
             "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
         let read = PemBlocks::parse(format!("{parameters}{key}").as_bytes()).unwrap();

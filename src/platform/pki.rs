@@ -133,12 +133,12 @@ impl Authority {
         lifetime: Duration,
     ) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
-        let (bytes, number) = generate_serial()?;
-        let mark: String = bytes.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
+        let serial = generate_serial()?;
+        let mark: String = serial.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
         let name = format!("cryptorun {cluster} authority {mark}");
         let mut params = authority_params(&name, trust_domain, cluster);
         set_validity(&mut params, Validity::from_now(lifetime));
-        params.serial_number = Some(number);
+        params.serial_number = Some(serial.into());
         let cert_pem = params.self_signed(&key)?.pem();
         Ok(Self::with_key(&name, trust_domain, cluster, cert_pem, key))
     }
@@ -156,21 +156,15 @@ impl Authority {
         let public = key.subject_public_key_info();
         let own = certs.iter().find(|(_, cert)| cert.public_key().raw == public);
         let (_, cert) = own.ok_or_else(|| broken("ca.key does not belong to it"))?;
-        let cert_pem = read(&path)?;
-        let first = |mut found: Box<dyn Iterator<Item = String> + '_>| found.next();
+        let cert_pem = std::fs::read_to_string(&path).map_err(file_error(&path))?;
         let subject = cert.subject();
-        let texts =
-            |a: &x509_parser::x509::AttributeTypeAndValue<'_>| a.as_str().ok().map(str::to_owned);
-        let trust_domain = first(Box::new(subject.iter_organization().filter_map(texts)));
-        let cluster = first(Box::new(subject.iter_organizational_unit().filter_map(texts)));
-        let name = first(Box::new(subject.iter_common_name().filter_map(texts)));
-        match (name, trust_domain, cluster) {
-            (Some(name), Some(domain), Some(cluster)) => {
-                let cert_pem = cert_pem.clone();
-                Ok(Self::with_key(&name, &domain, &cluster, cert_pem, key))
-            }
-            _ => Err(broken("its subject lacks a name, a trust domain or a cluster")),
-        }
+        let name = subject.iter_common_name().find_map(|it| it.as_str().ok());
+        let domain = subject.iter_organization().find_map(|it| it.as_str().ok());
+        let cluster = subject.iter_organizational_unit().find_map(|it| it.as_str().ok());
+        let (Some(name), Some(domain), Some(cluster)) = (name, domain, cluster) else {
+            return Err(broken("its subject lacks a name, a trust domain or a cluster"));
+        };
+        Ok(Self::with_key(name, domain, cluster, cert_pem, key))
     }
 
     fn with_key(
@@ -282,23 +276,20 @@ impl Authority {
         id: &SpiffeId,
         validity: Validity,
     ) -> Result<String, PkiError> {
-        let requests = PemBlocks::parse(csr_pem.as_ref()).map_err(PkiError::Request)?.requests;
+        let blocks = PemBlocks::parse(csr_pem.as_ref());
+        let requests = blocks.map_err(|defect| PkiError::Request(defect.to_string()))?.requests;
         let [request] = &requests[..] else {
-            return Err(PkiError::Request(format!(
-                "it holds {} requests, not one",
-                requests.len()
-            )));
+            let count = requests.len();
+            return Err(PkiError::Request(format!("it holds {count} requests, not one")));
         };
         let mut csr = CertificateSigningRequestParams::from_der(request)?;
-        let (uris, hosts): (Vec<_>, Vec<_>) =
-            csr.params.subject_alt_names.into_iter().partition(|n| matches!(n, SanType::URI(_)));
-        let found: Vec<String> = uris
-            .iter()
-            .filter_map(|name| match name {
-                SanType::URI(uri) => Some(uri.to_string()),
-                _ => None,
-            })
-            .collect();
+        let (mut found, mut hosts) = (Vec::new(), Vec::new());
+        for name in csr.params.subject_alt_names {
+            match name {
+                SanType::URI(uri) => found.push(uri.to_string()),
+                host => hosts.push(host),
+            }
+        }
         if found != [id.to_string()] {
             return Err(PkiError::OtherRequest { expected: id.to_string(), found });
         }
@@ -315,30 +306,27 @@ impl Authority {
     ) -> Result<Vec<u8>, PkiError> {
         params.use_authority_key_identifier_extension = true;
         set_validity(params, validity);
-        let (serial, number) = generate_serial()?;
-        params.serial_number = Some(number);
+        let serial = generate_serial()?;
+        params.serial_number = Some(serial.clone().into());
         Ok(serial)
     }
 
     /// Returns a signed revocation list of these serial numbers, in PEM.
     pub fn revoke(&self, serials: &[Vec<u8>], validity: Validity) -> Result<String, PkiError> {
         let at = date!(validity.from_unix_s);
-        let revoked_certs = serials
-            .iter()
-            .map(|serial| RevokedCertParams {
-                serial_number: SerialNumber::from_slice(serial),
-                revocation_time: at,
-                reason_code: Some(RevocationReason::Unspecified),
-                invalidity_date: None,
-            })
-            .collect();
+        let revoked = |serial: &Vec<u8>| RevokedCertParams {
+            serial_number: SerialNumber::from_slice(serial),
+            revocation_time: at,
+            reason_code: Some(RevocationReason::Unspecified),
+            invalidity_date: None,
+        };
         let list = CertificateRevocationListParams {
             this_update: at,
             next_update: date!(validity.to_unix_s),
             // A CRL number only has to increase, so use the issue time.
             crl_number: SerialNumber::from(validity.from_unix_s),
             issuing_distribution_point: None,
-            revoked_certs,
+            revoked_certs: serials.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
         Ok(list.signed_by(&self.issuer)?.pem()?)
@@ -407,13 +395,13 @@ fn set_validity(params: &mut CertificateParams, validity: Validity) {
     params.not_after = date!(validity.to_unix_s);
 }
 
-/// Generates a random positive serial number, both as bytes and in rcgen's type.
-fn generate_serial() -> Result<(Vec<u8>, SerialNumber), PkiError> {
+/// Generates a random positive serial number.
+fn generate_serial() -> Result<Vec<u8>, PkiError> {
     let mut bytes = [0; SERIAL_BYTES];
     getrandom::fill(&mut bytes).map_err(PkiError::Random)?;
     // Make the number positive, and avoid a leading zero that DER would strip.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
-    Ok((bytes.to_vec(), SerialNumber::from_slice(&bytes)))
+    Ok(bytes.to_vec())
 }
 
 /// Returns the serial numbers of the non-CA certificates in a file that the key `own` signed.
@@ -452,15 +440,14 @@ fn read_revoked_serials(
     Ok(serials)
 }
 
-fn read(path: &Path) -> Result<String, PkiError> {
-    std::fs::read_to_string(path).map_err(|source| PkiError::File { path: path.to_owned(), source })
+fn file_error(path: &Path) -> impl FnOnce(io::Error) -> PkiError {
+    |source| PkiError::File { path: path.to_owned(), source }
 }
 
 /// Creates all of the files or none, failing if any exists. All files are created before any is written, so one of two
 /// concurrent callers fails. Each file has its mode from creation, so a key is never exposed.
 pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Result<(), PkiError> {
-    std::fs::create_dir_all(folder)
-        .map_err(|source| PkiError::File { path: folder.to_owned(), source })?;
+    std::fs::create_dir_all(folder).map_err(file_error(folder))?;
     let mut made = Vec::new();
     let write = |made: &mut Vec<(PathBuf, std::fs::File)>| {
         for (name, _, mode) in files {
@@ -477,7 +464,7 @@ pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Resu
         for ((path, file), (_, text, _)) in made.iter_mut().zip(files) {
             file.write_all(text.as_bytes())
                 .and_then(|()| file.sync_all())
-                .map_err(|source| PkiError::File { path: path.clone(), source })?;
+                .map_err(file_error(path))?;
         }
         Ok(())
     };
@@ -499,5 +486,5 @@ pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), PkiError> {
         file.sync_all()?;
         std::fs::rename(&beside, path)
     };
-    write().map_err(|source| PkiError::File { path: path.to_owned(), source })
+    write().map_err(file_error(path))
 }

@@ -63,7 +63,7 @@ use tokio::sync::watch;
 
 use crate::disk::{Disk, SyncMode};
 use crate::spawn::Spawn;
-use driver::{Completion, SharedLogState};
+use driver::SharedLogState;
 pub use error::{NoSpace, SegmentLogFailure, SegmentOpenError, SegmentReadError};
 pub use format::{MAX_KIND, Owner};
 pub use mend::{RepairedSegment, repair_closed_log};
@@ -198,7 +198,8 @@ impl SegmentedLog {
     /// Queues a record whose body `fill` writes. Without `done`, the record is lazy: it does not trigger a sync and is
     /// written with the next batch. `kind` must not exceed [`MAX_KIND`].
     pub fn append(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), done: Option<OnDurable>) {
-        self.shared().append(kind, fill, done.map(Completion::Done));
+        let done = done.map(|done| -> OnDurableAt { Box::new(|result| done(result.map(drop))) });
+        self.shared().append(kind, fill, done);
     }
 
     /// Like [`SegmentedLog::append`], but the callback receives the record's position.
@@ -208,7 +209,7 @@ impl SegmentedLog {
         fill: impl FnOnce(&mut Vec<u8>),
         on_durable: OnDurableAt,
     ) {
-        self.shared().append(kind, fill, Some(Completion::WithOffset(on_durable)));
+        self.shared().append(kind, fill, Some(on_durable));
     }
 
     /// Appends a record and waits until it is durable. Cancelling the wait does not cancel the append.
@@ -224,7 +225,7 @@ impl SegmentedLog {
     #[boxed]
     pub async fn flush(&self) -> io::Result<()> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        self.shared().flush(Box::new(move |result| drop(sender.send(result))));
+        self.shared().flush(Box::new(move |result| drop(sender.send(result.map(drop)))));
         receiver.await.unwrap_or_else(|_| Err(self.shared().stopped_error()))
     }
 

@@ -91,14 +91,30 @@ impl fmt::Display for SettingsProblems {
         let count = self.list.len();
         let noun = if count == 1 { "problem" } else { "problems" };
         write!(f, "{}: {count} {noun}", self.file)?;
-        for problem in &self.list {
-            write!(f, "\n  {problem}")?;
-        }
-        Ok(())
+        self.list.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
     }
 }
 
 impl std::error::Error for SettingsProblems {}
+
+/// The reason why a value is invalid. It is only ever shown to the user, after the name of the setting.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidValue(String);
+
+impl<T: Into<String>> From<T> for InvalidValue {
+    fn from(reason: T) -> Self {
+        Self(reason.into())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SecretError {
+    #[error("cannot read {0}: {1}")]
+    Unreadable(String, std::io::Error),
+    #[error("{0} must hold one line")]
+    NotOneLine(String),
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
@@ -116,18 +132,17 @@ impl From<SettingsProblems> for SettingsError {
 
 /// Reads a secret, such as a token or a secret URL, from a one-line file. Longer files are rejected, so that a driver
 /// pointed at a private key, by mistake or on purpose, cannot leak it.
-///
-/// # Errors
-/// The file is unreadable, empty or longer than one line. The message includes its path.
-pub fn read_secret(path: &str) -> Result<String, String> {
-    let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"))?;
+pub fn read_secret(path: &str) -> Result<String, SecretError> {
+    let text =
+        std::fs::read_to_string(path).map_err(|e| SecretError::Unreadable(path.into(), e))?;
     match text.trim() {
-        line if line.is_empty() || line.contains('\n') => Err(format!("{path} must hold one line")),
+        line if line.is_empty() || line.contains('\n') => Err(SecretError::NotOneLine(path.into())),
         line => Ok(line.to_owned()),
     }
 }
 
 /// State shared by all readers of one file.
+#[derive(Default)]
 struct ReaderState {
     file: String,
     problems: Vec<SettingsProblem>,
@@ -161,14 +176,13 @@ impl Reader {
 
     /// Parses the contents of a file encoded in UTF-8 or UTF-16.
     pub fn decode(file: &str, bytes: &[u8]) -> Result<Reader, SettingsProblems> {
-        let text =
-            document::decode(bytes).map_err(|reason| SettingsProblems::whole_file(file, reason))?;
+        let text = document::decode(bytes).map_err(|e| SettingsProblems::whole_file(file, e.0))?;
         Self::parse(file, &text)
     }
 
     /// Parses YAML text. `file` is the name used in error messages.
     pub fn parse(file: &str, text: &str) -> Result<Reader, SettingsProblems> {
-        let broken = |reason: String| SettingsProblems::whole_file(file, reason);
+        let broken = |reason: InvalidValue| SettingsProblems::whole_file(file, reason.0);
         match document::parse(text).map_err(broken)? {
             value @ (Value::Mapping(_) | Value::Null) => Ok(Self::new(file, value)),
             _ => Err(broken("must be a mapping of keys to values".into())),
@@ -176,11 +190,7 @@ impl Reader {
     }
 
     pub fn new(file: &str, value: Value) -> Reader {
-        let state = ReaderState {
-            file: file.to_owned(),
-            problems: Vec::new(),
-            requested: BTreeMap::default(),
-        };
+        let state = ReaderState { file: file.to_owned(), ..ReaderState::default() };
         Reader { value: Some(value), path: String::new(), state: Rc::new(RefCell::new(state)) }
     }
 
@@ -301,30 +311,16 @@ impl Reader {
     }
 
     /// Reads any value that implements `FromStr`, such as an address, a region or an enum.
-    pub fn parsed<T>(&self, key: &str) -> Field<'_, T>
-    where
-        T: FromStr + 'static,
-        T::Err: fmt::Display,
-    {
+    pub fn parsed<T: FromStr<Err: fmt::Display> + 'static>(&self, key: &str) -> Field<'_, T> {
         self.field(key, fields::scalar::<T>)
     }
 
     /// Reads a list of `FromStr` values. An absent key yields an empty list.
-    pub fn parsed_list<T>(&self, key: &str) -> Vec<T>
-    where
-        T: FromStr + 'static,
-        T::Err: fmt::Display,
-    {
-        self.items(key)
-            .into_iter()
-            .filter_map(|(path, value)| match fields::scalar::<T>(&value) {
-                Ok(parsed) => Some(parsed),
-                Err(reason) => {
-                    self.record_problem(path, display_value(&value), reason, "");
-                    None
-                }
-            })
-            .collect()
+    pub fn parsed_list<T: FromStr<Err: fmt::Display> + 'static>(&self, key: &str) -> Vec<T> {
+        let parse = |(path, value): (String, Value)| {
+            fields::scalar(&value).map_err(|reason| self.reject(&path, &value, &reason.0)).ok()
+        };
+        self.items(key).into_iter().filter_map(parse).collect()
     }
 
     pub fn strings(&self, key: &str) -> Vec<String> {
@@ -335,20 +331,7 @@ impl Reader {
     pub fn map(&self, key: &str) -> Reader {
         let path = self.join(key);
         self.mark_requested(&path, true);
-        let value = match self.peek(key) {
-            Some(value @ Value::Mapping(_)) => Some(value.clone()),
-            Some(other) => {
-                self.record_problem(
-                    path.clone(),
-                    display_value(other),
-                    "must be a mapping of keys to values",
-                    "",
-                );
-                None
-            }
-            None => None,
-        };
-        Reader { value, path, state: Rc::clone(&self.state) }
+        self.child_reader(path, self.peek(key).cloned().unwrap_or_default())
     }
 
     /// Like [`Reader::map`], but returns `None` if the key is absent.
@@ -381,12 +364,7 @@ impl Reader {
         let entries = self.value.as_ref().and_then(Value::as_mapping).into_iter().flatten();
         entries.filter_map(|(name, value)| {
             if !name.is_string() {
-                self.record_problem(
-                    self.path.clone(),
-                    display_value(name),
-                    "a key must be text",
-                    "",
-                );
+                self.reject(&self.path, name, "a key must be text");
             }
             Some((name.as_str()?, value))
         })
@@ -409,58 +387,33 @@ impl Reader {
     }
 
     fn child_reader(&self, path: String, value: Value) -> Reader {
-        let value = match value {
-            Value::Mapping(_) => Some(value),
-            Value::Null => None,
-            other => {
-                self.record_problem(
-                    path.clone(),
-                    display_value(&other),
-                    "must be a mapping of keys to values",
-                    "",
-                );
-                None
-            }
-        };
+        if !value.is_mapping() && !value.is_null() {
+            self.reject(&path, &value, "must be a mapping of keys to values");
+        }
+        let value = Some(value).filter(Value::is_mapping);
         Reader { value, path, state: Rc::clone(&self.state) }
     }
 
     fn items(&self, key: &str) -> Vec<(String, Value)> {
         let path = self.join(key);
         self.mark_requested(&path, true);
-        match self.peek(key) {
-            None => Vec::new(),
-            Some(Value::Sequence(items)) => items
-                .iter()
-                .enumerate()
-                .map(|(at, value)| {
-                    let path = format!("{path}[{at}]");
-                    self.mark_requested(&path, true);
-                    (path, value.clone())
-                })
-                .collect(),
-            Some(other) => {
-                self.record_problem(path, display_value(other), "must be a list", "");
-                Vec::new()
-            }
-        }
+        let Some(value) = self.peek(key) else { return Vec::new() };
+        let Some(items) = value.as_sequence() else {
+            self.reject(&path, value, "must be a list");
+            return Vec::new();
+        };
+        let paths = (0..items.len()).map(|at| format!("{path}[{at}]"));
+        paths.inspect(|path| self.mark_requested(path, true)).zip(items.iter().cloned()).collect()
     }
 
-    fn field<T>(
+    fn field<T: 'static>(
         &self,
         key: &str,
-        parse: impl Fn(&Value) -> Result<T, String> + 'static,
+        parse: fn(&Value) -> Result<T, InvalidValue>,
     ) -> Field<'_, T> {
-        let path = self.join(key);
+        let (path, value) = (self.join(key), self.peek(key).cloned());
         self.mark_requested(&path, false);
-        Field {
-            reader: self,
-            value: self.peek(key).cloned(),
-            path,
-            example: String::new(),
-            read_secret: false,
-            parse: Box::new(parse),
-        }
+        Field { reader: self, value, path, example: String::new(), parse: Box::new(parse) }
     }
 
     /// Returns the value of `key` without marking it as known. A null value counts as absent.
@@ -477,6 +430,10 @@ impl Reader {
         *state.requested.entry(path.to_owned()).or_default() |= opened;
     }
 
+    fn reject(&self, path: &str, value: &Value, reason: &str) {
+        self.record_problem(path.to_owned(), display_value(value), reason, "");
+    }
+
     fn record_problem(&self, key: String, value: String, reason: impl Into<String>, example: &str) {
         let problem =
             SettingsProblem { key, value, reason: reason.into(), example: example.to_owned() };
@@ -487,7 +444,7 @@ impl Reader {
     }
 }
 
-type Parse<T> = Box<dyn Fn(&Value) -> Result<T, String>>;
+type Parse<T> = Box<dyn Fn(&Value) -> Result<T, InvalidValue>>;
 
 /// Builder for reading one setting. Finish it with [`required`](Field::required), [`optional`](Field::optional) or
 /// [`default`](Field::default).
@@ -497,44 +454,29 @@ pub struct Field<'r, T> {
     path: String,
     value: Option<Value>,
     example: String,
-    read_secret: bool,
     parse: Parse<T>,
 }
 
-impl<T: 'static> Field<'_, T> {
+impl<'r, T: 'static> Field<'r, T> {
     /// Sets the example value shown in this setting's error messages.
     pub fn example(mut self, example: &str) -> Self {
         self.example = example.to_owned();
         self
     }
 
-    /// Hides the value in error messages.
-    pub fn read_secret(mut self) -> Self {
-        self.read_secret = true;
-        self
-    }
-
     /// Rejects values for which `refuse` returns a reason.
     pub fn check(self, refuse: impl Fn(&T) -> Option<String> + 'static) -> Self {
-        self.map(move |value| match refuse(&value) {
-            Some(reason) => Err(reason),
-            None => Ok(value),
-        })
+        self.map(move |value| refuse(&value).map_or(Ok(value), Err))
     }
-}
 
-impl<'r, T: 'static> Field<'r, T> {
     /// Converts the parsed value with a fallible function.
-    pub fn map<U>(self, convert: impl Fn(T) -> Result<U, String> + 'static) -> Field<'r, U> {
-        let Field { reader, path, value, example, read_secret, parse } = self;
-        Field {
-            reader,
-            path,
-            value,
-            example,
-            read_secret,
-            parse: Box::new(move |value| parse(value).and_then(&convert)),
-        }
+    pub fn map<U, E: fmt::Display>(
+        self,
+        convert: impl Fn(T) -> Result<U, E> + 'static,
+    ) -> Field<'r, U> {
+        let Field { reader, path, value, example, parse } = self;
+        let parse = move |value: &Value| convert(parse(value)?).map_err(|e| e.to_string().into());
+        Field { reader, path, value, example, parse: Box::new(parse) }
     }
 
     /// Returns the value, or records a problem and returns `None` if it is missing or invalid.
@@ -549,15 +491,10 @@ impl<'r, T: 'static> Field<'r, T> {
     /// Returns the value if it is present and valid. An invalid value is recorded as a problem.
     pub fn optional(self) -> Option<T> {
         let value = self.value.as_ref()?;
-        match (self.parse)(value) {
-            Ok(parsed) => Some(parsed),
-            Err(reason) => {
-                let value =
-                    if self.read_secret { "(not shown)".to_owned() } else { display_value(value) };
-                self.reader.record_problem(self.path, value, reason, &self.example);
-                None
-            }
-        }
+        let report = |reason: InvalidValue| {
+            self.reader.record_problem(self.path, display_value(value), reason.0, &self.example);
+        };
+        (self.parse)(value).map_err(report).ok()
     }
 
     /// Returns the value, or `default` if it is absent or invalid. An invalid value is still recorded as a problem.

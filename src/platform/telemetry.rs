@@ -154,7 +154,7 @@ where
 {
     match format {
         LogFormat::Text => fmt::layer().with_ansi(colour).with_writer(TextLines(write)).boxed(),
-        LogFormat::Json => json::JsonLayer::new(write).boxed(),
+        LogFormat::Json => json::JsonLayer(write).boxed(),
     }
 }
 

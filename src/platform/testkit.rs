@@ -1,17 +1,20 @@
 //! Shared test helpers: a temporary CA and the credentials that it issues.
 
-use std::path::PathBuf;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
 
 use crate::identity::{Class, SpiffeId};
+use crate::listener::{ListenerLimits, MtlsListener};
 use crate::pki::{Authority, Leaf, Validity};
-use crate::tls::{TlsFiles, TlsStore};
+use crate::tls::{Expect, Protocol, TlsFiles, TlsStore};
 
 pub const CLUSTER: &str = "trial";
 pub const DOMAIN: &str = "test.example";
+pub const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Timeout that only detects hangs. Passing tests do not wait this long.
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(20);
@@ -55,12 +58,35 @@ impl TestPki {
     }
 
     pub fn store_with_leaf(&self, name: &str, leaf: &Leaf) -> Arc<TlsStore> {
-        TlsStore::load(TlsFiles::in_folder(&self.write(name, leaf))).unwrap()
+        load_store(&self.write(name, leaf))
     }
 
     pub fn store(&self, class: Class, name: &str) -> Arc<TlsStore> {
         self.store_with_leaf(name, &self.leaf(&id(class, name)))
     }
+
+    /// Writes the credentials of a node, with a list that revokes `revoked`, and returns their folder.
+    pub fn write_node(&self, name: &str, revoked: &[&Leaf]) -> PathBuf {
+        let folder = self.write(name, &self.leaf(&id(Class::Node, name)));
+        self.write_crl(&folder, revoked);
+        folder
+    }
+
+    pub fn write_crl(&self, folder: &Path, revoked: &[&Leaf]) {
+        let serials: Vec<_> = revoked.iter().map(|leaf| leaf.generate_serial.clone()).collect();
+        let list = self.authority.revoke(&serials, one_hour_validity()).unwrap();
+        std::fs::write(folder.join("crl.pem"), list).unwrap();
+    }
+}
+
+pub fn load_store(folder: &Path) -> Arc<TlsStore> {
+    TlsStore::load(TlsFiles::in_folder(folder)).unwrap()
+}
+
+/// Listens on a free port for framed connections from nodes.
+pub async fn listen_for_nodes(store: &Arc<TlsStore>, limits: ListenerLimits) -> MtlsListener {
+    let tls = store.server(Expect::nodes(CLUSTER), Protocol::Framed);
+    MtlsListener::bind(ANY_PORT, tls, limits).await.unwrap()
 }
 
 /// Yields until `condition` is true, and panics after `HANG_TIMEOUT`.

@@ -14,17 +14,19 @@
 //! Deliberately unused: session resumption (it would skip the checks of invariant 1), DNS names (hosts move, but
 //! identities do not), and the process-wide crypto provider.
 
-use crate::boxed;
+use crate::{boxed, lock};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::{ClientConfig, ServerConfig};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::clock::{Clock as _, SystemClock};
 use crate::identity::SpiffeId;
 use crate::metrics::Metrics;
 
@@ -36,7 +38,7 @@ pub use dial::{DialError, ServerStream, TlsIo};
 pub use expect::{Expect, Mismatch};
 pub use material::TlsError;
 pub use refusals::{DeniedLogin, Reason, Refusals};
-pub use verify::{peer_id, spiffe_of};
+pub use verify::spiffe_of;
 
 use material::{Fingerprint, Material};
 
@@ -168,7 +170,7 @@ impl TlsStore {
             m.certificate_expiry_seconds.set([class], store.not_after() as f64);
             for expiry in store.expiries() {
                 let (kind, is_due) =
-                    (expiry.kind.as_str(), credentials::now() >= expiry.renew_from);
+                    (expiry.kind.as_str(), SystemClock.wall() >= expiry.renew_from);
                 m.credential_expiry_seconds.set([kind], (expiry.until.0 / 1000) as f64);
                 m.credential_renewal_due.set([kind], f64::from(u8::from(is_due)));
             }
@@ -180,7 +182,7 @@ impl TlsStore {
 
     /// Reloads the credential files. On error, the previous credentials stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let mut attempt = self.attempt();
+        let mut attempt = lock(&self.attempt);
         // Fingerprint the files first, so that a write during the read is detected next time.
         attempt.fingerprint = Fingerprint::of(&self.files);
         self.load_and_swap(&mut attempt)
@@ -188,7 +190,7 @@ impl TlsStore {
 
     /// Reloads if a file has changed or the last attempt failed. Returns whether it reloaded.
     pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
-        let mut attempt = self.attempt();
+        let mut attempt = lock(&self.attempt);
         let now = Fingerprint::of(&self.files);
         // Always retry after a failure: a key is often written just after its certificate, and the fingerprint may not
         // show the change.
@@ -226,14 +228,11 @@ impl TlsStore {
     /// upcoming expiries.
     #[boxed]
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
-        use tokio::signal::unix::{SignalKind, signal};
-        let mut hangup = match signal(SignalKind::hangup()) {
-            Ok(hangup) => Some(hangup),
-            Err(error) => {
-                warn!(%error, "cannot listen for SIGHUP: tls files are only polled");
-                None
-            }
-        };
+        let mut hangup = signal(SignalKind::hangup())
+            .inspect_err(
+                |error| warn!(%error, "cannot listen for SIGHUP: tls files are only polled"),
+            )
+            .ok();
         let (mut warned, mut warned_at) = (Vec::new(), tokio::time::Instant::now());
         loop {
             let due = self.expiry_warnings();
@@ -271,10 +270,6 @@ impl TlsStore {
     /// Returns whether the material that verified a peer is still the current material.
     fn is_current(&self, verified_with: &Arc<Material>) -> bool {
         Arc::ptr_eq(verified_with, &self.current.load())
-    }
-
-    fn attempt(&self) -> MutexGuard<'_, LoadAttempt> {
-        self.attempt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,6 +10,12 @@ pub struct FailedEndpoint {
     pub cause: String,
 }
 
+impl FailedEndpoint {
+    pub(super) fn new(endpoint: &str, cause: String) -> Self {
+        Self { endpoint: endpoint.to_owned(), cause }
+    }
+}
+
 /// The reason why a request has no result. Each variant implies a different next step for the caller.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {

@@ -59,10 +59,9 @@ impl<E: From<ApiError>> Client<E> {
         match self.try_endpoint(endpoint, &Request::new(Method::Get, &path)).await {
             EndpointOutcome::Answer(reply) => decode_lookup(&reply, endpoint),
             EndpointOutcome::No(problem) if problem.status == 404 => KeyLookup::Absent,
-            EndpointOutcome::No(problem) => KeyLookup::Nothing(FailedEndpoint {
-                endpoint: endpoint.to_owned(),
-                cause: problem.detail,
-            }),
+            EndpointOutcome::No(problem) => {
+                KeyLookup::Nothing(FailedEndpoint::new(endpoint, problem.detail))
+            }
             EndpointOutcome::Later(failure) | EndpointOutcome::Open(failure) => {
                 KeyLookup::Nothing(failure)
             }

@@ -35,17 +35,17 @@ use cryptorun_core::wire::{
     Accepted, HandoverRequest, OpenSessionRequest, Problem, ReleaseRequest, RenewAnswer,
     RenewRequest, SessionOpened,
 };
-use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::{Platform, lock};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde_json::value::RawValue;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Delay between attempts to open a session.
@@ -88,13 +88,13 @@ pub struct SessionClient {
     reporter: Arc<dyn Reporter>,
     participant: Participant,
     /// A refusal from the cluster that a retry would not change.
-    rejection: tokio::sync::watch::Sender<Option<Problem>>,
+    rejection: watch::Sender<Option<Problem>>,
     session: Mutex<Option<Session>>,
     /// The log index of the directives that this session has received.
     directives_index: Mutex<Option<u64>>,
     /// The scopes that this process has held since it last lost a session; `None` before the first loss.
     held_since_loss: Mutex<Option<BTreeSet<ScopeId>>>,
-    session_changed: tokio::sync::watch::Sender<Option<SessionKey>>,
+    session_changed: watch::Sender<Option<SessionKey>>,
 }
 
 #[derive(Clone, Debug)]
@@ -136,25 +136,22 @@ impl SessionClient {
             state,
             reporter,
             participant,
-            rejection: tokio::sync::watch::Sender::new(None),
+            rejection: watch::Sender::new(None),
             session: Mutex::default(),
             directives_index: Mutex::default(),
             held_since_loss: Mutex::default(),
-            session_changed: tokio::sync::watch::Sender::new(None),
+            session_changed: watch::Sender::new(None),
         })
     }
 
     /// Maintains a session until `stop` is cancelled. Does not end the session: see [`SessionClient::end`].
     #[boxed]
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let stream = {
-            let client = Arc::clone(&self);
-            let stop = stop.clone();
-            let task = Box::pin(async move {
-                stop.run_until_cancelled(client.follow_directives()).await;
-            });
-            self.platform.spawn.spawn("directives", task)
+        let (client, token) = (Arc::clone(&self), stop.clone());
+        let follow = async move {
+            token.run_until_cancelled(client.follow_directives()).await.unwrap_or(())
         };
+        let stream = self.platform.spawn.spawn("directives", Box::pin(follow));
         stop.run_until_cancelled(self.maintain_session()).await;
         stream.abort();
     }
@@ -192,8 +189,7 @@ impl SessionClient {
             self.state.closed();
             self.set_session(None);
             self.reporter.stopped().await;
-            *self.held_since_loss.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(BTreeSet::new());
+            *lock(&self.held_since_loss) = Some(BTreeSet::new());
             // Nothing acts under the session any more, so end it: its leases are free as soon as this request arrives.
             if matches!(lost, SessionLoss::RunOut | SessionLoss::Suspended(_)) {
                 let call = delete(format!("/v1/sessions/{}", session.key));
@@ -221,7 +217,7 @@ impl SessionClient {
                 Answer::Done(opened) if opened.renewed.session.boot == boot => {
                     self.state.opened(&opened.renewed, opened.timing, opened.limits);
                     self.state.direct(opened.directives);
-                    self.set_directives_index(None);
+                    *lock(&self.directives_index) = None;
                     let Renewed { cluster, session: key, .. } = opened.renewed;
                     self.set_configuration(cluster, opened.people, opened.assignment);
                     let session = Session { cluster, key, timing: opened.timing };
@@ -229,10 +225,8 @@ impl SessionClient {
                     return session;
                 }
                 Answer::Done(other) => {
-                    self.record_open_failure(format!(
-                        "answer for another session, {}",
-                        other.renewed.session
-                    ));
+                    let session = other.renewed.session;
+                    self.record_open_failure(format!("answer for another session, {session}"));
                 }
                 Answer::Refused(problem) => {
                     let is_final = match self.participant {
@@ -289,7 +283,7 @@ impl SessionClient {
 
     /// Tells the cluster that this process survived the loss of its session, so that it does not count a crash.
     fn mark_resumed(&self, report: &mut WorkerReport) {
-        let mut held = self.held_since_loss.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = lock(&self.held_since_loss);
         let is_understood = self.state.has_cluster_version(LIVENESS_SINCE);
         let Some(held) = held.as_mut().filter(|_| is_understood) else { return };
         for (scope, report) in &mut report.scopes {
@@ -309,12 +303,8 @@ impl SessionClient {
         // committed.
         let seq = self.state.attempt();
         let request = RenewRequest { cluster: session.cluster, seq, report };
-        let path = format!(
-            "/v1/sessions/{}/renew{}",
-            session.key,
-            self.known_versions_query(session.cluster)
-        );
-        let call = post(path, &request);
+        let query = self.known_versions_query(session.cluster);
+        let call = post(format!("/v1/sessions/{}/renew{query}", session.key), &request);
         let timeout = session.timing.renew_timeout.to_duration();
         let (count, first) = (self.caller.control().endpoints().max(1), self.caller.preferred());
         let mut in_flight = FuturesUnordered::new();
@@ -346,7 +336,9 @@ impl SessionClient {
             }
             tokio::time::sleep(RETRY_DELAY).await;
             // If no lease is held and no node responds, the same renewal is retried indefinitely.
-            self.pause_after_round(attempt, count).await;
+            if (attempt + 1).is_multiple_of(count) {
+                tokio::time::sleep(RETRY_DELAY * 5).await;
+            }
         }
         Err(SessionLoss::RunOut)
     }
@@ -366,12 +358,9 @@ impl SessionClient {
                     self.state.set_clock_offset(response.wall, round_trip);
                 }
                 self.state.direct(response.directives);
-                self.set_directives_index(response.directed);
-                self.set_configuration(
-                    response.renewed.cluster,
-                    response.people,
-                    response.assignment,
-                );
+                *lock(&self.directives_index) = response.directed;
+                let cluster = response.renewed.cluster;
+                self.set_configuration(cluster, response.people, response.assignment);
                 for (scope, why) in &response.renewed.withheld {
                     tracing::warn!(%scope, ?why, "lease not extended");
                 }
@@ -391,7 +380,7 @@ impl SessionClient {
 
     /// Returns a renewal's query string, which lists the versions that the node need not send again.
     fn known_versions_query(&self, cluster: ClusterId) -> String {
-        let directed = *self.directives_index.lock().unwrap_or_else(PoisonError::into_inner);
+        let directed = *lock(&self.directives_index);
         let directed = directed.map(|index| format!("directed={index}"));
         // The saved user table may be newer than the assignment that a lagging node has sent.
         let people = self.state.people_version(cluster);
@@ -412,17 +401,6 @@ impl SessionClient {
         }
         if let Some(assignment) = assignment {
             self.state.set_assignment(assignment);
-        }
-    }
-
-    fn set_directives_index(&self, index: Option<u64>) {
-        *self.directives_index.lock().unwrap_or_else(PoisonError::into_inner) = index;
-    }
-
-    /// Pauses after each full round of endpoints without a response.
-    async fn pause_after_round(&self, attempt: usize, count: usize) {
-        if (attempt + 1).is_multiple_of(count) {
-            tokio::time::sleep(RETRY_DELAY * 5).await;
         }
     }
 
@@ -527,10 +505,8 @@ impl SessionClient {
     pub async fn audit(&self, act: &DataAct) -> Result<(), String> {
         let session = self.current().ok_or("this worker has no session with the cluster")?;
         let key = format!("act-{:016x}", self.platform.random.next_u64());
-        let call = Call {
-            idempotency: Some(key),
-            ..post(format!("/v1/sessions/{}/acts", session.key), act)
-        };
+        let path = format!("/v1/sessions/{}/acts", session.key);
+        let call = Call { idempotency: Some(key), ..post(path, act) };
         match self.caller.ask::<Accepted>(call, session.timing.renew_timeout.to_duration()).await {
             Answer::Done(_) => Ok(()),
             Answer::Refused(problem) => Err(problem.detail),
@@ -583,11 +559,11 @@ impl SessionClient {
     }
 
     fn current(&self) -> Option<Session> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.session).clone()
     }
 
     fn set_session(&self, session: Option<Session>) {
-        let mut current = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = lock(&self.session);
         self.session_changed.send_replace(session.as_ref().map(|session| session.key.clone()));
         *current = session;
     }

@@ -24,10 +24,11 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, Timing, WallTime};
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::lock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -105,6 +106,15 @@ struct LeaseTable {
     history: LeaseHistory,
 }
 
+impl LeaseTable {
+    fn relinquish_all(&mut self, clock: &dyn Clock) {
+        if let Some(leases) = &mut self.leases {
+leases.relinquish_all();
+}
+        self.history.record_release(clock.boot().0, None);
+    }
+}
+
 impl SessionState {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
@@ -122,7 +132,7 @@ impl SessionState {
 
     /// Returns the lease on `scope`, if it is valid at this instant.
     pub fn holds(&self, scope: &ScopeId) -> Option<HeldLease> {
-        let book = self.table();
+        let book = lock(&self.table);
         let leases = book.leases.as_ref().filter(|_| book.suspended.is_none())?;
         let token = leases.may_act(scope, self.clock.boot().0)?;
         leases.held(scope).filter(|held| held.token == token)
@@ -136,7 +146,7 @@ impl SessionState {
 
     /// Stops acting under the scope's current token. Call it before sending the release or handover.
     pub fn relinquish(&self, scope: &ScopeId) {
-        let mut book = self.table();
+        let mut book = lock(&self.table);
         if let Some(leases) = &mut book.leases {
             leases.relinquish(scope);
         }
@@ -148,7 +158,7 @@ impl SessionState {
 
     /// Records that the cluster refused a release or handover, so that a later renewal may list the lease again.
     pub fn refused(&self, scope: &ScopeId, token: Token) {
-        if let Some(leases) = &mut self.table().leases {
+        if let Some(leases) = &mut lock(&self.table).leases {
             leases.undo_relinquish(scope, token);
         }
         self.notify_change();
@@ -158,16 +168,13 @@ impl SessionState {
     /// Sets or clears the reason for suspending leases. Setting it drops all leases, and none is held until it is
     /// cleared.
     pub fn suspend(&self, why: Option<String>) {
-        let mut book = self.table();
+        let mut book = lock(&self.table);
         if book.suspended == why {
             return;
         }
         if let Some(why) = &why {
             tracing::error!(why, "leases dropped");
-            if let Some(leases) = &mut book.leases {
-                leases.relinquish_all();
-            }
-            book.history.record_release(self.clock.boot().0, None);
+            book.relinquish_all(&*self.clock);
         }
         book.suspended = why;
         drop(book);
@@ -177,7 +184,7 @@ impl SessionState {
 
     /// Returns the reason why leases are suspended, if they are.
     pub fn suspended(&self) -> Option<String> {
-        self.table().suspended.clone()
+        lock(&self.table).suspended.clone()
     }
 
     /// Waits until leases are not suspended.
@@ -191,13 +198,13 @@ impl SessionState {
 
     /// Returns whether leases have expired because the cluster stopped responding.
     pub fn has_expired(&self) -> bool {
-        let (now, book) = (self.clock.boot().0, self.table());
+        let (now, book) = (self.clock.boot().0, lock(&self.table));
         book.leases.as_ref().is_some_and(|leases| leases.has_session_expired(now))
     }
 
     /// Records a newly opened session, which holds no leases yet.
     pub fn opened(&self, renewed: &Renewed, timing: Timing, limits: Limits) {
-        let mut book = self.table();
+        let mut book = lock(&self.table);
         let before = book.leases.as_ref().map(HeldLeases::cluster);
         book.leases = Some(HeldLeases::new(timing, renewed));
         (book.timing, book.limits) = (Some(timing), Some(limits));
@@ -213,24 +220,19 @@ impl SessionState {
 
     /// Records that the session has ended. Drops all leases, and a late response cannot restore their tokens.
     pub fn closed(&self) {
-        let mut book = self.table();
-        if let Some(leases) = &mut book.leases {
-            leases.relinquish_all();
-        }
-        book.history.record_release(self.clock.boot().0, None);
-        drop(book);
+        lock(&self.table).relinquish_all(&*self.clock);
         self.notify_change();
     }
 
     /// Returns the sequence number to send. Call it before each renewal attempt; the first call records the send time.
     pub fn attempt(&self) -> u64 {
         let now = self.clock.boot().0;
-        self.table().leases.as_mut().map_or(0, |leases| leases.begin_attempt(now))
+        lock(&self.table).leases.as_mut().map_or(0, |leases| leases.begin_attempt(now))
     }
 
     /// Applies a renewal response. Returns whether it matched the outstanding renewal.
     pub fn answered(&self, renewed: &Renewed) -> bool {
-        let mut book = self.table();
+        let mut book = lock(&self.table);
         let counts = book.leases.as_mut().is_some_and(|leases| leases.apply_response(renewed));
         if counts {
             let now = self.clock.boot();
@@ -250,7 +252,7 @@ impl SessionState {
         let took = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         let rtt_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
         let sent_at = answered.saturating_sub(took);
-        let mut book = self.table();
+        let mut book = lock(&self.table);
         book.clock.add_sample(node.0, (sent_at, answered), rtt_us);
         let before = book.node_time.replace((WallTime(node.0 + took / 2), self.clock.boot()));
         drop(book);
@@ -284,17 +286,17 @@ impl SessionState {
     /// Records a time that a venue has reported, unless a later one is known.
     pub fn observe_venue_time(&self, at: WallTime) {
         if Some(at) > self.venue_time() {
-            self.table().venue_time = Some((at, self.clock.boot()));
+            lock(&self.table).venue_time = Some((at, self.clock.boot()));
         }
     }
 
     /// Returns the time by the venues' clocks, which is slightly late, or `None` until a venue has reported one.
     pub fn venue_time(&self) -> Option<WallTime> {
-        self.table().venue_time.map(|reading| self.extrapolate(reading))
+        lock(&self.table).venue_time.map(|reading| self.extrapolate(reading))
     }
 
     fn node_time(&self) -> Option<WallTime> {
-        self.table().node_time.map(|reading| self.extrapolate(reading))
+        lock(&self.table).node_time.map(|reading| self.extrapolate(reading))
     }
 
     /// Extrapolates an earlier reading of a wall clock to the present.
@@ -319,30 +321,27 @@ impl SessionState {
 
     /// Returns the periods during which this process believed that it held a lease.
     pub fn lease_history(&self) -> Vec<LeaseSpan> {
-        self.table().history.all()
+        lock(&self.table).history.all()
     }
 
     /// Returns this host's wall clock minus the cluster's time.
     pub fn clock_offset(&self) -> Offset {
-        self.table().clock.best().unwrap_or_default().reversed()
+        lock(&self.table).clock.best().unwrap_or_default().reversed()
     }
 
     pub fn timing(&self) -> Option<Timing> {
-        self.table().timing
+        lock(&self.table).timing
     }
 
     /// Returns how long ago the cluster last responded, or `None` if it never has.
     pub fn answered_ago(&self) -> Option<Duration> {
-        self.table().answered_at.map(|at| self.clock.boot() - at)
+        lock(&self.table).answered_at.map(|at| self.clock.boot() - at)
     }
 
     /// Returns whether the cluster has never responded, or no renewal has committed for as long as a lease lasts.
     pub fn is_cut_off(&self) -> bool {
         let span = self.timing().map(|timing| timing.holder_span().to_duration());
-        match (self.answered_ago(), span) {
-            (Some(ago), Some(span)) => ago > span,
-            _ => true,
-        }
+        self.answered_ago().zip(span).is_none_or(|(ago, span)| ago > span)
     }
 
     /// Waits until this process is not cut off from the cluster.
@@ -355,12 +354,12 @@ impl SessionState {
 
     /// Returns the reason why there is no session, if there is none and the reason is known.
     pub fn trouble(&self) -> Option<String> {
-        self.table().session_error.clone()
+        lock(&self.table).session_error.clone()
     }
 
     /// Records the reason why there is no session. Returns whether the reason is new and should be logged.
     pub fn in_trouble(&self, why: String) -> bool {
-        let mut book = self.table();
+        let mut book = lock(&self.table);
         book.session_error = Some(why.clone());
         book.causes.len() < CAUSES_MAX && book.causes.insert(why)
     }
@@ -494,9 +493,5 @@ impl SessionState {
 
     fn notify_change(&self) {
         self.changes.send_modify(|count| *count += 1);
-    }
-
-    fn table(&self) -> MutexGuard<'_, LeaseTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -33,11 +33,8 @@ impl PolledStream {
     /// The socket cannot be deregistered from the runtime.
     pub fn new(socket: tokio::net::TcpStream, interval: Duration) -> io::Result<Self> {
         // The socket stays non-blocking, so a read with no data returns immediately.
-        Ok(Self {
-            socket: socket.into_std()?,
-            reads: PollTimer::new(interval),
-            writes: PollTimer::new(interval),
-        })
+        let (reads, writes) = (PollTimer::new(interval), PollTimer::new(interval));
+        Ok(Self { socket: socket.into_std()?, reads, writes })
     }
 }
 

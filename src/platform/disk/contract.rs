@@ -114,13 +114,9 @@ fn synced_rename_does_not_restore_the_old_name_after_crash() {
 }
 
 #[test]
-fn the_real_disk_keeps_the_contract() {
+fn both_disks_keep_the_contract() {
     let root = tempfile::tempdir().unwrap();
     check_contract(&RealDisk::new(root.path())).unwrap();
-}
-
-#[test]
-fn the_simulated_disk_keeps_the_contract() {
     check_contract(&SimDisk::new()).unwrap();
 }
 

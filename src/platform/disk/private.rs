@@ -56,9 +56,8 @@ pub fn restrict_to_owner(path: &Path) {
     if metadata.is_symlink() || mode & GROUP_OTHER_BITS == 0 {
         return;
     }
-    if let Err(error) =
-        std::fs::set_permissions(path, Permissions::from_mode(mode & !GROUP_OTHER_BITS))
-    {
+    let restricted = Permissions::from_mode(mode & !GROUP_OTHER_BITS);
+    if let Err(error) = std::fs::set_permissions(path, restricted) {
         tracing::warn!(path = %path.display(), %error, "cannot remove other users' access");
     }
 }
@@ -100,19 +99,15 @@ mod tests {
         open_to_all(&old);
         for path in [&new, &old] {
             write(path, b"text").unwrap();
-            assert_eq!(
-                (mode(path) & GROUP_OTHER_BITS, std::fs::read(path).unwrap()),
-                (0, b"text".to_vec())
-            );
+            assert_eq!(mode(path) & GROUP_OTHER_BITS, 0);
+            assert_eq!(std::fs::read(path).unwrap(), b"text");
         }
         open_to_all(&old);
         sync([new.as_path(), &old].into_iter()).unwrap();
         assert!(sync([dir.path().join("none").as_path()].into_iter()).is_err());
         ensure_file(&old).unwrap();
-        assert_eq!(
-            (mode(&old) & GROUP_OTHER_BITS, std::fs::read(&old).unwrap()),
-            (0, b"text".to_vec())
-        );
+        assert_eq!(mode(&old) & GROUP_OTHER_BITS, 0);
+        assert_eq!(std::fs::read(&old).unwrap(), b"text");
         write(Path::new("/dev/null"), b"text").unwrap();
         assert_eq!(mode(Path::new("/dev/null")), 0o666, "no file");
     }

@@ -1,6 +1,6 @@
 //! [`Disk`] implementation backed by the host's file system.
 
-use std::fs::{File, FileType, OpenOptions, TryLockError};
+use std::fs::{File, FileType, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -50,11 +50,8 @@ impl Disk for RealDisk {
             dir.ancestors().take_while(|d| !d.as_os_str().is_empty() && !d.exists()).collect();
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         for made in missing {
-            let parent = match made.parent() {
-                Some(parent) if !parent.as_os_str().is_empty() => parent,
-                _ => Path::new("."),
-            };
-            File::open(parent)?.sync_all()?;
+            let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty());
+            File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
         }
         if is_below_root {
             private::restrict_to_owner(&dir);
@@ -94,15 +91,10 @@ impl Disk for RealDisk {
     fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let path = self.resolve(path);
         let mut options = OpenOptions::new();
-        options.read(true);
+        options.read(true).write(open != OpenMode::Read).create_new(open == OpenMode::Create);
         let (file, mode) = match open {
-            OpenMode::Read => (options.open(&path)?, SyncMode::FdataSync),
-            OpenMode::Write => (options.write(true).open(&path)?, SyncMode::FdataSync),
-            OpenMode::Create => {
-                options.write(true).create_new(true).mode(0o600);
-                (options.open(&path)?, SyncMode::FdataSync)
-            }
             OpenMode::Direct => open_direct(&path)?,
+            _ => (options.mode(0o600).open(&path)?, SyncMode::FdataSync),
         };
         Ok(Box::new(RealFile { file, mode, aligned: Vec::new() }))
     }
@@ -127,11 +119,8 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(self.resolve(path))?;
-        match file.try_lock() {
-            Ok(()) => Ok(Box::new(RealLock { _file: file })),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        file.try_lock()?;
+        Ok(Box::new(file))
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -157,10 +146,7 @@ fn open_direct(path: &Path) -> io::Result<(File, SyncMode)> {
     }
 }
 
-struct RealLock {
-    _file: File,
-}
-impl DiskLock for RealLock {}
+impl DiskLock for File {}
 
 struct RealFile {
     file: File,

@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use cryptorun_core::types::time::WallTime;
 use rustix::io::Errno;
 
 use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode};
 use crate::clock::Clock;
+use crate::lock;
 use crate::random::{Random, SeededRandom};
 
 /// Selects which unsynced changes survive a crash.
@@ -73,6 +74,7 @@ struct Inode {
     modified_ms: u64,
 }
 
+#[derive(Clone)]
 enum Pending {
     Write { inode: u64, offset: usize, bytes: Vec<u8> },
     Names { dirs: Vec<PathBuf>, unlink: Option<PathBuf>, link: Option<(PathBuf, u64)> },
@@ -92,82 +94,76 @@ impl SimDisk {
 
     /// Sets the clock for modification times. Without a clock, they are the Unix epoch.
     pub fn set_clock(&self, clock: Arc<dyn Clock>) {
-        self.state().clock = Some(clock);
+        lock(&self.state).clock = Some(clock);
     }
 
     /// Crashes every process that uses this disk. `keep` selects the pending changes that survive.
     pub fn crash(&self, keep: Keep) {
-        self.state().crash(keep);
+        lock(&self.state).crash(keep);
     }
 
     /// Returns a handle for a newly started process.
     pub fn restarted(&self) -> Self {
-        let generation = self.state().generation;
+        let generation = lock(&self.state).generation;
         Self { state: self.state.clone(), generation }
     }
 
     /// Returns an independent disk with the same files and pending changes, but no faults. Lets a test try several
     /// crash outcomes from one state.
     pub fn copy(&self) -> Self {
-        let state = self.state().copy();
+        let state = lock(&self.state).copy();
         Self { generation: state.generation, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Lets `after` more changes (writes, syncs, name changes) pass, then fails every one.
     pub fn fail_after(&self, after: u64, fault: DiskFault) {
-        self.state().fault = Some((after, fault));
+        lock(&self.state).fault = Some((after, fault));
     }
 
     pub fn heal(&self) {
-        self.state().fault = None;
+        lock(&self.state).fault = None;
     }
 
     /// Simulates killing the process while the host stays up. Unsynced writes remain visible and pending.
     pub fn kill(&self) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.locks.clear();
         state.generation += 1;
     }
 
     /// Limits the total size of all files. Writes beyond the limit fail with `ENOSPC`.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.state().capacity = bytes;
+        lock(&self.state).capacity = bytes;
     }
 
     /// Returns the number of writes, syncs and name changes attempted so far.
     pub fn changes(&self) -> u64 {
-        self.state().changes
+        lock(&self.state).changes
     }
 
     /// Returns the number of unsynced changes that a crash could lose. Tests use it to time crashes.
     pub fn pending(&self) -> usize {
-        self.state().pending.len()
-    }
-
-    /// Returns the length of the write that [`Keep::Torn`] would tear.
-    pub fn last_pending_write(&self) -> usize {
-        self.last_pending().map_or(0, |(_, bytes)| bytes.len())
+        lock(&self.state).pending.len()
     }
 
     /// Returns the path and bytes of the last unsynced write.
     pub fn last_pending(&self) -> Option<(PathBuf, Vec<u8>)> {
-        let state = self.state();
-        let write = |p: &Pending| match p {
+        let state = lock(&self.state);
+        let (inode, bytes) = state.pending.iter().rev().find_map(|change| match change {
             Pending::Write { inode, bytes, .. } => Some((*inode, bytes.clone())),
             Pending::Names { .. } => None,
-        };
-        let (inode, bytes) = state.pending.iter().rev().find_map(write)?;
+        })?;
         let named = state.names.iter().find(|(_, named)| **named == inode);
         Some((named.map(|(path, _)| path.clone()).unwrap_or_default(), bytes))
     }
 
     pub fn files(&self) -> Vec<PathBuf> {
-        self.state().names.keys().cloned().collect()
+        lock(&self.state).names.keys().cloned().collect()
     }
 
     /// Modifies both the visible and the durable contents of a file, to simulate media corruption.
     pub fn corrupt(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let inode = state.find(path)?;
         let file = state.files.entry(inode).or_default();
         change(&mut file.visible);
@@ -177,12 +173,9 @@ impl SimDisk {
 
     /// Locks the state, or fails if this handle's process has crashed.
     fn live_state(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = self.state();
-        if state.generation == self.generation {
-            Ok(state)
-        } else {
-            Err(io::Error::other("the process that held this disk has crashed"))
-        }
+        let state = lock(&self.state);
+        let crashed = || io::Error::other("the process that held this disk has crashed");
+        (state.generation == self.generation).then_some(state).ok_or_else(crashed)
     }
 
     /// Like `live_state`, but also counts a change and applies any injected fault.
@@ -197,10 +190,6 @@ impl SimDisk {
             }
             None => Ok(state),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -336,14 +325,6 @@ impl State {
     }
 
     fn copy(&self) -> Self {
-        let pending = self.pending.iter().map(|p| match p {
-            Pending::Write { inode, offset, bytes } => {
-                Pending::Write { inode: *inode, offset: *offset, bytes: bytes.clone() }
-            }
-            Pending::Names { dirs, unlink, link } => {
-                Pending::Names { dirs: dirs.clone(), unlink: unlink.clone(), link: link.clone() }
-            }
-        });
         Self {
             generation: self.generation,
             files: self.files.clone(),
@@ -351,7 +332,7 @@ impl State {
             dirs: self.dirs.clone(),
             names: self.names.clone(),
             durable_names: self.durable_names.clone(),
-            pending: pending.collect(),
+            pending: self.pending.clone(),
             clock: self.clock.clone(),
             ..Self::default()
         }
@@ -553,10 +534,8 @@ impl DiskFile for SimFile {
     /// Writes stay pending until this call even in direct mode, where the real sync is a no-op. A crash can therefore
     /// tear a write in either mode.
     fn sync_data(&mut self) -> io::Result<()> {
-        let result = self
-            .disk
-            .begin_change()
-            .map(|mut state| state.resolve_pending_writes(self.inode, true));
+        let changing = self.disk.begin_change();
+        let result = changing.map(|mut state| state.resolve_pending_writes(self.inode, true));
         if result.is_err()
             && let Ok(mut state) = self.disk.live_state()
             && matches!(state.fault, Some((0, DiskFault::LossySync)))
@@ -567,12 +546,8 @@ impl DiskFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self
-            .disk
-            .live_state()?
-            .files
-            .get(&self.inode)
-            .map_or(0, |file| file.visible.len() as u64))
+        let state = self.disk.live_state()?;
+        Ok(state.files.get(&self.inode).map_or(0, |file| file.visible.len() as u64))
     }
 
     fn mode(&self) -> SyncMode {

@@ -2,10 +2,11 @@
 
 use super::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode, is_full};
 use crate::clock::{BootTime, Clock};
+use crate::lock;
 use cryptorun_core::types::time::WallTime;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The time of the last "no space" error on the disks that it watches. Clones share it.
 #[derive(Clone)]
@@ -25,13 +26,12 @@ impl SpaceWatch {
     }
 
     pub fn last_full(&self) -> Option<BootTime> {
-        *self.last_full.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.last_full)
     }
 
     fn record_if_full<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if result.as_ref().is_err_and(is_full) {
-            let now = self.clock.boot();
-            *self.last_full.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+            *lock(&self.last_full) = Some(self.clock.boot());
         }
         result
     }

@@ -1,11 +1,11 @@
 //! Multiplexer for one framed connection, on the client or server side: the read and write tasks and their shared
 //! state.
 
-use crate::boxed;
+use crate::{boxed, lock};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -81,10 +81,10 @@ pub enum ConnectionRole {
     Server { peer: Peer, service: Arc<dyn Service>, running: TaskTracker },
 }
 
-type ResponseSender = oneshot::Sender<Result<Bytes, String>>;
+type ResponseSender = oneshot::Sender<Result<Bytes, CallError>>;
 
 pub struct Mux {
-    writer: FrameSender,
+    pub writer: FrameSender,
     streams: Arc<Streams>,
     calls: Mutex<BTreeMap<u64, ResponseSender>>,
     call_permits: Arc<Semaphore>,
@@ -107,17 +107,13 @@ pub struct Mux {
 
 impl Mux {
     /// Spawns the tasks that drive a connection until it closes.
-    pub fn start<R, W>(
-        reader: FrameReader<R>,
-        write: W,
+    pub fn start(
+        reader: FrameReader<impl AsyncRead + Unpin + Send + 'static>,
+        write: impl AsyncWrite + Unpin + Send + 'static,
         role: ConnectionRole,
         timing: FramedTiming,
         spawn: &Arc<dyn Spawn>,
-    ) -> Arc<Mux>
-    where
-        R: AsyncRead + Unpin + Send + 'static,
-        W: AsyncWrite + Unpin + Send + 'static,
-    {
+    ) -> Arc<Mux> {
         let (queue, queued) = mpsc::channel(WRITE_FRAMES_MAX);
         let writer = FrameSender { queue, bytes: Arc::new(Semaphore::new(WRITE_BYTES_MAX)) };
         let mux = Arc::new(Mux {
@@ -138,51 +134,29 @@ impl Mux {
             close_reason: Mutex::default(),
         });
         let is_client = matches!(role, ConnectionRole::Client);
-        let writing = Arc::clone(&mux);
-        spawn.spawn(
-            "framed-write",
-            Box::pin(async move {
-                let done = tokio::select! {
-                    done = write_all(write, queued) => done,
-                    () = writing.closed.cancelled() => Ok(()),
-                };
-                writing.close(done.err().map_or_else(|| "closed".into(), |e| e.to_string()));
-            }),
-        );
-        let reading = Arc::clone(&mux);
-        spawn.spawn(
-            "framed-read",
-            Box::pin(async move {
-                let done = tokio::select! {
-                    done = reading.read_all(reader, role) => done,
-                    () = reading.closed.cancelled() => Ok(()),
-                };
-                reading
-                    .close(done.err().map_or_else(|| "closed by peer".into(), |e| e.to_string()));
-            }),
-        );
-        let watching = Arc::clone(&mux);
-        spawn.spawn(
-            "framed-watch",
-            Box::pin(async move {
-                tokio::select! {
-                    () = watching.keep_alive(is_client) => {}
-                    () = watching.closed.cancelled() => {}
-                }
-            }),
-        );
+        let (writing, reading, watching) = (mux.clone(), mux.clone(), mux.clone());
+        let write = async move { writing.run_then_close(write_all(write, queued), "closed").await };
+        spawn.spawn("framed-write", Box::pin(write));
+        let read = async move {
+            reading.run_then_close(reading.read_all(reader, role), "closed by peer").await
+        };
+        spawn.spawn("framed-read", Box::pin(read));
+        let watch = async move {
+            watching.closed.run_until_cancelled(watching.keep_alive(is_client)).await;
+        };
+        spawn.spawn("framed-watch", Box::pin(watch));
         mux
     }
 
-    pub fn writer(&self) -> &FrameSender {
-        &self.writer
+    /// Runs `work` while the connection is open, then closes it with the error or else with `reason`.
+    async fn run_then_close(&self, work: impl Future<Output = io::Result<()>>, reason: &str) {
+        let error = self.closed.run_until_cancelled(work).await.and_then(Result::err);
+        self.close(error.map_or_else(|| reason.to_owned(), |error| error.to_string()));
     }
 
     pub fn rtt(&self) -> Option<Duration> {
-        match self.rtt_us.load(Ordering::Relaxed) {
-            0 => None,
-            us => Some(Duration::from_micros(us)),
-        }
+        Some(Duration::from_micros(self.rtt_us.load(Ordering::Relaxed)))
+            .filter(|rtt| !rtt.is_zero())
     }
 
     pub fn close_reason(&self) -> String {
@@ -224,15 +198,12 @@ impl Mux {
         if self.closed.is_cancelled() {
             return Err(CallError::Unreachable);
         }
-        match timeout_at(deadline, self.writer.send(Frame::new(FrameType::Call, kind, id, body)))
-            .await
-        {
-            Ok(Ok(())) => {}
-            Ok(Err(ConnectionClosed)) | Err(_) => return Err(CallError::Unreachable),
-        }
+        let send = self.writer.send(Frame::new(FrameType::Call, kind, id, body));
+        let Ok(Ok(())) = timeout_at(deadline, send).await else {
+            return Err(CallError::Unreachable);
+        };
         match timeout_at(deadline, answer).await {
-            Ok(Ok(Ok(body))) => Ok(body),
-            Ok(Ok(Err(reason))) => Err(CallError::Refused(reason)),
+            Ok(Ok(response)) => response,
             Ok(Err(_)) => Err(CallError::TimedOut),
             Err(_) => {
                 self.record_timeout();
@@ -272,15 +243,11 @@ impl Mux {
         role: ConnectionRole,
     ) -> io::Result<()> {
         while let Some(frame) = reader.next().await? {
-            self.record_received();
+            let ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+            self.last_received_ms.store(ms, Ordering::Relaxed);
             self.handle_frame(frame, &role)?;
         }
         Ok(())
-    }
-
-    fn record_received(&self) {
-        let ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.last_received_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Handles one received frame without blocking.
@@ -306,7 +273,7 @@ impl Mux {
                 if let Some(waiting) = lock(&self.calls).remove(&id) {
                     let _ = waiting.send(match typ {
                         FrameType::Response => Ok(body),
-                        _ => Err(String::from_utf8_lossy(&body).into_owned()),
+                        _ => Err(CallError::Refused(String::from_utf8_lossy(&body).into_owned())),
                     });
                 }
             }
@@ -319,9 +286,7 @@ impl Mux {
             }
             (FrameType::Ping, _) => self.writer.try_send(Frame::without_body(FrameType::Pong, id)),
             (FrameType::Pong, _) => self.pong(id),
-            (unexpected, _) => {
-                return Err(protocol_error(format!("unexpected {unexpected:?} frame")));
-            }
+            _ => return Err(protocol_error(format!("unexpected {typ:?} frame"))),
         }
         Ok(())
     }
@@ -394,10 +359,6 @@ impl Drop for PendingCallGuard<'_> {
     fn drop(&mut self) {
         lock(&self.mux.calls).remove(&self.id);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Writes queued frames to the connection in batches.

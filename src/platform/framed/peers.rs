@@ -1,7 +1,8 @@
 //! Client side of the framed protocol: keeps one connection to each peer and reconnects when it is lost.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::io;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::backoff::Backoff;
+use crate::lock;
 use crate::net::{CallError, Duplex, Peers};
 use crate::random::Random;
 use crate::spawn::Spawn;
@@ -108,23 +110,17 @@ impl FramedPeers {
         spawn: Arc<dyn Spawn>,
         random: Arc<dyn Random>,
     ) -> Arc<Self> {
-        let made = Arc::new(Self {
-            tls: Arc::clone(tls),
-            expect,
-            timing,
-            spawn,
-            random,
-            slots: Mutex::default(),
-        });
+        let (tls, slots) = (Arc::clone(tls), Mutex::default());
+        let connections = Arc::new(Self { tls, expect, timing, spawn, random, slots });
         for (number, target) in peers {
-            made.set_peer(number, Some(target));
+            connections.set_peer(number, Some(target));
         }
-        made
+        connections
     }
 
     /// Adds, updates or (with `None`) removes a peer. A peer whose target is unchanged keeps its connection.
     pub fn set_peer(&self, number: u64, target: Option<PeerTarget>) {
-        let mut slots = self.slots();
+        let mut slots = lock(&self.slots);
         let Some(target) = target else {
             slots.remove(&number);
             return;
@@ -153,29 +149,19 @@ impl FramedPeers {
     }
 
     pub fn status(&self) -> BTreeMap<u64, PeerStatus> {
-        let slots = self.slots();
-        slots
-            .iter()
-            .map(|(number, slot)| {
-                let (connected, rtt, disconnect_reason) = match &*slot.state.borrow() {
-                    State::Connected(mux) => (true, mux.rtt(), None),
-                    State::Connecting => (false, None, Some("connecting".to_owned())),
-                    State::Down(disconnect_reason) => {
-                        (false, None, Some(disconnect_reason.clone()))
-                    }
-                };
-                let addr = slot.target.addrs.join(" or ");
-                (*number, PeerStatus { addr, connected, rtt, disconnect_reason })
-            })
-            .collect()
-    }
-
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<u64, Slot>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        let status = |slot: &Slot| {
+            let (connected, rtt, disconnect_reason) = match &*slot.state.borrow() {
+                State::Connected(mux) => (true, mux.rtt(), None),
+                State::Connecting => (false, None, Some("connecting".to_owned())),
+                State::Down(reason) => (false, None, Some(reason.clone())),
+            };
+            PeerStatus { addr: slot.target.addrs.join(" or "), connected, rtt, disconnect_reason }
+        };
+        lock(&self.slots).iter().map(|(number, slot)| (*number, status(slot))).collect()
     }
 
     async fn connected(&self, to: u64, deadline: Instant) -> Result<Arc<Mux>, CallError> {
-        let state = self.slots().get(&to).map(|slot| slot.state.clone());
+        let state = lock(&self.slots).get(&to).map(|slot| slot.state.clone());
         let mut state = state.ok_or(CallError::Unreachable)?;
         let settled = state.wait_for(|state| !matches!(state, State::Connecting));
         match timeout_at(deadline, settled).await {
@@ -246,7 +232,7 @@ impl Connector {
         loop {
             reloads.mark_unchanged();
             let Some(addr) = self.addrs.get(at % self.addrs.len().max(1)) else { return };
-            match self.connect(addr).await {
+            match self.connect(addr).await.map_err(|error| error.to_string()) {
                 Ok(mux) => {
                     let since = Instant::now();
                     self.replace_connection(addr, Arc::clone(&mux));
@@ -288,32 +274,33 @@ impl Connector {
     fn replace_connection(&self, addr: &str, mux: Arc<Mux>) {
         info!(peer = self.number, addr, "peer connected");
         if let State::Connected(old) = self.state.send_replace(State::Connected(mux)) {
-            self.spawn.spawn(
-                "framed-retire",
-                Box::pin(async move {
-                    old.close_when_idle(RETIRE_TIMEOUT).await;
-                }),
-            );
+            let retire = async move { old.close_when_idle(RETIRE_TIMEOUT).await };
+            self.spawn.spawn("framed-retire", Box::pin(retire));
         }
     }
 
-    async fn connect(&self, addr: &str) -> Result<Arc<Mux>, String> {
+    async fn connect(&self, addr: &str) -> io::Result<Arc<Mux>> {
         let within = self.timing.dial;
         let deadline = Instant::now() + within;
-        let io = self.tls.dial(addr, within).await.map_err(|e| error_chain(&e))?;
+        let io =
+            self.tls.dial(addr, within).await.map_err(|e| io::Error::other(error_chain(&e)))?;
         let (read, write) = tokio::io::split(io);
         let mut reader = FrameReader::new(read);
-        match timeout_at(deadline, reader.next()).await {
-            Ok(Ok(Some(frame))) if frame.typ == FrameType::Hello => {}
-            Ok(Ok(Some(_))) => return Err(format!("{addr} sent an invalid hello")),
-            Ok(Ok(None)) => return Err(format!("{addr} closed the connection before its hello")),
-            Ok(Err(error)) => {
-                return Err(refused_by_peer(&error).unwrap_or_else(|| error.to_string()));
+        let cause = match timeout_at(deadline, reader.next()).await {
+            Ok(Ok(Some(frame))) if frame.typ == FrameType::Hello => {
+                return Ok(Mux::start(
+                    reader,
+                    write,
+                    ConnectionRole::Client,
+                    self.timing,
+                    &self.spawn,
+                ));
             }
-            Err(_) => {
-                return Err(format!("no hello from {addr} within {} ms", within.as_millis()));
-            }
-        }
-        Ok(Mux::start(reader, write, ConnectionRole::Client, self.timing, &self.spawn))
+            Ok(Ok(Some(_))) => format!("{addr} sent an invalid hello"),
+            Ok(Ok(None)) => format!("{addr} closed the connection before its hello"),
+            Ok(Err(error)) => refused_by_peer(&error).ok_or(error)?,
+            Err(_) => format!("no hello from {addr} within {} ms", within.as_millis()),
+        };
+        Err(io::Error::other(cause))
     }
 }

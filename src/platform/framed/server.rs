@@ -4,7 +4,6 @@ use crate::boxed;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
@@ -29,13 +28,8 @@ pub async fn serve_framed(
     shutdown: CancellationToken,
 ) {
     let connections = TaskTracker::new();
-    loop {
-        let (io, peer) = tokio::select! {
-            () = shutdown.cancelled() => break,
-            accepted = listener.next() => accepted,
-        };
-        let serve = serve_one(io, peer, Arc::clone(&service), shutdown.clone());
-        connections.spawn(serve);
+    while let Some((io, peer)) = shutdown.run_until_cancelled(listener.next()).await {
+        connections.spawn(serve_one(io, peer, Arc::clone(&service), shutdown.clone()));
     }
     // Release the port for the next process while the last responses are sent.
     drop(listener);
@@ -50,9 +44,8 @@ async fn serve_one(io: MtlsIo, peer: Peer, service: Arc<dyn Service>, shutdown: 
     let role = ConnectionRole::Server { peer: peer.clone(), service, running: running.clone() };
     let spawn: Arc<dyn Spawn> = Arc::new(TokioSpawn);
     let mux = Mux::start(FrameReader::new(read), write, role, FramedTiming::default(), &spawn);
-    let hello = Frame::new(FrameType::Hello, 0, 0, Bytes::new());
     // If this send fails, `mux.closed` fires below.
-    let _ = mux.writer().send(hello).await;
+    let _ = mux.writer.send(Frame::without_body(FrameType::Hello, 0)).await;
     tokio::select! {
         () = mux.closed.cancelled() => {}
         () = shutdown.cancelled() => drain(&mux, &running).await,
@@ -62,10 +55,10 @@ async fn serve_one(io: MtlsIo, peer: Peer, service: Arc<dyn Service>, shutdown: 
 
 async fn drain(mux: &Mux, running: &TaskTracker) {
     let finish = async {
-        let _ = mux.writer().send(Frame::without_body(FrameType::Bye, 0)).await;
+        let _ = mux.writer.send(Frame::without_body(FrameType::Bye, 0)).await;
         running.close();
         running.wait().await;
-        let _ = mux.writer().flushed().await;
+        let _ = mux.writer.flushed().await;
     };
     // Streams may never end, so they are closed when the timeout expires.
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, finish).await;

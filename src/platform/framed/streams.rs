@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
+use crate::lock;
 use crate::net::Duplex;
 use crate::spawn::Spawn;
 
@@ -53,10 +54,6 @@ struct Entry {
 }
 
 impl Streams {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Registers a stream and spawns its inbound and outbound tasks. Returns `None` if the id is in use or there are
     /// too many streams.
     pub fn start(
@@ -68,7 +65,7 @@ impl Streams {
         let (arrived_tx, arrived_rx) = mpsc::unbounded_channel();
         let (credit, reset) = (Arc::new(Semaphore::new(WINDOW)), CancellationToken::new());
         {
-            let mut entries = self.lock();
+            let mut entries = lock(&self.entries);
             if entries.len() >= STREAMS_MAX || entries.contains_key(&id) {
                 return None;
             }
@@ -90,7 +87,7 @@ impl Streams {
     }
 
     pub fn data(&self, id: u64, body: Bytes) -> io::Result<()> {
-        let mut entries = self.lock();
+        let mut entries = lock(&self.entries);
         // Data may still be in flight for a stream that has already ended locally.
         let Some(entry) = entries.get_mut(&id) else { return Ok(()) };
         entry.unread += cost(&body);
@@ -106,7 +103,7 @@ impl Streams {
 
     /// Records that the peer has finished sending on a stream.
     pub fn end(&self, id: u64) {
-        let mut entries = self.lock();
+        let mut entries = lock(&self.entries);
         if let Some(entry) = entries.get_mut(&id) {
             entry.inbound = None;
             if entry.outbound_ended {
@@ -116,13 +113,13 @@ impl Streams {
     }
 
     pub fn reset(&self, id: u64) {
-        if let Some(entry) = self.lock().get(&id) {
+        if let Some(entry) = lock(&self.entries).get(&id) {
             entry.reset.cancel();
         }
     }
 
     pub fn credit(&self, id: u64, bytes: usize) -> io::Result<()> {
-        if let Some(entry) = self.lock().get(&id) {
+        if let Some(entry) = lock(&self.entries).get(&id) {
             if entry.credit.available_permits() + bytes > WINDOW {
                 return Err(protocol_error(format!("stream {id} was given more than its window")));
             }
@@ -133,13 +130,13 @@ impl Streams {
 
     /// Ends all streams after the connection has closed. Readers see the end of the stream, and sends fail.
     pub fn close(&self) {
-        for entry in std::mem::take(&mut *self.lock()).into_values() {
+        for entry in std::mem::take(&mut *lock(&self.entries)).into_values() {
             entry.reset.cancel();
         }
     }
 
     fn end_outbound(&self, id: u64) {
-        let mut entries = self.lock();
+        let mut entries = lock(&self.entries);
         if let Some(entry) = entries.get_mut(&id) {
             entry.outbound_ended = true;
             if entry.inbound.is_none() {
@@ -149,7 +146,7 @@ impl Streams {
     }
 
     fn record_credit_returned(&self, id: u64, bytes: usize) {
-        if let Some(entry) = self.lock().get_mut(&id) {
+        if let Some(entry) = lock(&self.entries).get_mut(&id) {
             entry.unread = entry.unread.saturating_sub(bytes);
         }
     }

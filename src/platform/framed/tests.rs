@@ -1,13 +1,16 @@
 //! Tests of the framed protocol. They use loopback sockets, or in-memory pipes where time must be paused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncWriteExt as _, DuplexStream};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -21,7 +24,7 @@ use crate::listener::{ListenerLimits, MtlsListener};
 use crate::net::{CallError, Duplex, Peer, Peers, Service, ServiceError};
 use crate::random::SeededRandom;
 use crate::spawn::{Spawn, TokioSpawn};
-use crate::testkit::{CLUSTER, HANG_TIMEOUT, TestPki, wait_until};
+use crate::testkit::{ANY_PORT, CLUSTER, HANG_TIMEOUT, TestPki, wait_until};
 use crate::tls::{Expect, Protocol, TlsStore};
 
 const ECHO: u8 = 1;
@@ -38,6 +41,16 @@ struct TestService {
     callers: Mutex<Vec<Peer>>,
 }
 
+impl TestService {
+    async fn wait_for_calls(&self, count: usize) {
+        wait_until("the calls have arrived", || self.waiting.load(Ordering::SeqCst) == count).await;
+    }
+
+    fn connections(&self) -> usize {
+        self.callers.lock().unwrap().iter().map(|peer| peer.addr).collect::<BTreeSet<_>>().len()
+    }
+}
+
 #[async_trait]
 impl Service for TestService {
     async fn call(&self, from: &Peer, kind: u8, body: Bytes) -> Result<Bytes, ServiceError> {
@@ -49,8 +62,7 @@ impl Service for TestService {
                 self.release.notified().await;
                 Ok(body)
             }
-            REFUSE => Err("not today".into()),
-            _ => Err("unknown".into()),
+            _ => Err("not today".into()),
         }
     }
 
@@ -84,10 +96,10 @@ impl Server {
     async fn start(store: &Arc<TlsStore>, addr: SocketAddr) -> Self {
         let tls = store.server(Expect::nodes(CLUSTER), Protocol::Framed);
         let listener = MtlsListener::bind(addr, tls, ListenerLimits::default()).await.unwrap();
-        let (addr, desk, stop) = (listener.addr(), Arc::default(), CancellationToken::new());
-        let service: Arc<TestService> = Arc::clone(&desk);
-        let serving = tokio::spawn(serve_framed(listener, service, stop.clone()));
-        Self { addr, service: desk, stop, serving }
+        let (addr, stop) = (listener.addr(), CancellationToken::new());
+        let service = Arc::<TestService>::default();
+        let serving = tokio::spawn(serve_framed(listener, service.clone(), stop.clone()));
+        Self { addr, service, stop, serving }
     }
 
     async fn stop(self) {
@@ -96,8 +108,11 @@ impl Server {
     }
 }
 
-fn any_port() -> SocketAddr {
-    "127.0.0.1:0".parse().unwrap()
+/// Starts the client side of a connection over a pipe, and returns it with the pipe's other end.
+fn client_on_pipe(timing: FramedTiming) -> (Arc<Mux>, DuplexStream) {
+    let (near, far) = tokio::io::duplex(1 << 20);
+    let (read, write) = tokio::io::split(near);
+    (Mux::start(FrameReader::new(read), write, ConnectionRole::Client, timing, &spawner()), far)
 }
 
 fn spawner() -> Arc<dyn Spawn> {
@@ -112,7 +127,7 @@ fn peers(store: &Arc<TlsStore>, targets: &[(u64, PeerTarget)]) -> Arc<FramedPeer
 
 async fn start_server_and_client() -> (TestPki, Server, Arc<FramedPeers>) {
     let world = TestPki::new();
-    let server = Server::start(&world.store(Class::Node, "n2"), any_port()).await;
+    let server = Server::start(&world.store(Class::Node, "n2"), ANY_PORT).await;
     let target = PeerTarget::named(server.addr.to_string(), "us-east-1", "n2");
     let peers = peers(&world.store(Class::Node, "n1"), &[(2, target)]);
     (world, server, peers)
@@ -123,10 +138,7 @@ async fn calls_are_answered_in_any_order_over_one_connection() {
     let (_world, server, peers) = start_server_and_client().await;
     let slow = peers.call(2, WAIT, Bytes::from_static(b"slow"), HANG_TIMEOUT);
     let fast = async {
-        wait_until("the slow call has arrived", || {
-            server.service.waiting.load(Ordering::SeqCst) == 1
-        })
-        .await;
+        server.service.wait_for_calls(1).await;
         let calls = (0..500u32).map(|n| {
             let body = Bytes::from(n.to_le_bytes().to_vec());
             let peers = &peers;
@@ -142,10 +154,8 @@ async fn calls_are_answered_in_any_order_over_one_connection() {
 
     let refused = peers.call(2, REFUSE, Bytes::new(), HANG_TIMEOUT).await;
     assert_eq!(refused, Err(CallError::Refused("not today".into())));
-    let callers = server.service.callers.lock().unwrap();
-    assert!(callers.iter().all(|peer| peer.id.id == "n1"));
-    let addrs: std::collections::BTreeSet<_> = callers.iter().map(|peer| peer.addr).collect();
-    assert_eq!(addrs.len(), 1, "one connection carried everything");
+    assert!(server.service.callers.lock().unwrap().iter().all(|peer| peer.id.id == "n1"));
+    assert_eq!(server.service.connections(), 1, "one connection carried everything");
 }
 
 #[tokio::test]
@@ -153,10 +163,7 @@ async fn a_stream_keeps_its_order_whatever_the_sizes() {
     let (_world, _server, peers) = start_server_and_client().await;
     let Duplex { tx, mut rx } = peers.stream(2, ECHO).await.unwrap();
     let body = |n: u32| {
-        let size = match n % 100 {
-            0 => 300_000,
-            k => k as usize,
-        };
+        let size = if n.is_multiple_of(100) { 300_000 } else { n as usize % 100 };
         let mut body = n.to_le_bytes().to_vec();
         body.resize(4 + size, n as u8);
         Bytes::from(body)
@@ -195,12 +202,9 @@ async fn unread_stream_is_bounded_and_blocks_no_other_traffic() {
     assert!(flood_sent() > 8 && flood_sent() <= max, "{} messages were sent", flood_sent());
     // Dropping our end stops the sender.
     drop(idle);
-    let ended = async {
-        let mut echo = peers.stream(2, ECHO).await.unwrap();
-        echo.tx.send(Bytes::from_static(b"still here")).await.unwrap();
-        echo.rx.recv().await.unwrap()
-    };
-    assert_eq!(ended.await, Bytes::from_static(b"still here"));
+    let mut echo = peers.stream(2, ECHO).await.unwrap();
+    echo.tx.send(Bytes::from_static(b"still here")).await.unwrap();
+    assert_eq!(echo.rx.recv().await.unwrap(), Bytes::from_static(b"still here"));
 }
 
 #[tokio::test]
@@ -211,13 +215,9 @@ async fn client_reconnects_after_peer_restart() {
     let addr = server.addr;
     server.stop().await;
     assert_eq!(stream.rx.recv().await, None, "streams end with the connection");
-    wait_until("the peer is known to be down", || {
-        peers.status()[&2]
-            .disconnect_reason
-            .as_ref()
-            .is_some_and(|cause| cause.contains("cannot connect"))
-    })
-    .await;
+    let is_refused = |cause: &String| cause.contains("cannot connect");
+    let is_down = || peers.status()[&2].disconnect_reason.as_ref().is_some_and(is_refused);
+    wait_until("the peer is known to be down", is_down).await;
     let down = peers.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await;
     assert_eq!(down, Err(CallError::Unreachable), "fails immediately, not at the timeout");
 
@@ -230,21 +230,16 @@ async fn client_reconnects_after_peer_restart() {
 #[tokio::test]
 async fn credential_reload_reconnects_without_failing_calls() {
     let world = TestPki::new();
-    let server = Server::start(&world.store(Class::Node, "n2"), any_port()).await;
+    let server = Server::start(&world.store(Class::Node, "n2"), ANY_PORT).await;
     let store = world.store(Class::Node, "n1");
     let peers = peers(&store, &[(2, PeerTarget::at(server.addr.to_string()))]);
-    let addrs = || {
-        let callers = server.service.callers.lock().unwrap();
-        callers.iter().map(|peer| peer.addr).collect::<std::collections::BTreeSet<_>>().len()
-    };
     let slow = peers.call(2, WAIT, Bytes::from_static(b"slow"), HANG_TIMEOUT);
     let reload = async {
-        wait_until("the call has arrived", || server.service.waiting.load(Ordering::SeqCst) == 1)
-            .await;
+        server.service.wait_for_calls(1).await;
         world.write("n1", &world.leaf(&store.id()));
         assert!(store.reload_if_changed().unwrap());
         let moved = async {
-            while addrs() < 2 {
+            while server.service.connections() < 2 {
                 let answer = peers.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await;
                 assert!(answer.is_ok(), "no call fails meanwhile: {answer:?}");
             }
@@ -262,7 +257,7 @@ async fn in_flight_call_completes_while_the_server_drains() {
     let desk = Arc::clone(&server.service);
     let call = peers.call(2, WAIT, Bytes::from_static(b"last"), HANG_TIMEOUT);
     let stop = async {
-        wait_until("the call has arrived", || desk.waiting.load(Ordering::SeqCst) == 1).await;
+        desk.wait_for_calls(1).await;
         let stopping = tokio::spawn(server.stop());
         wait_until("the client received Bye", || !peers.status()[&2].connected).await;
         desk.release.notify_one();
@@ -284,8 +279,7 @@ async fn errors_distinguish_unanswered_calls_from_unsent_calls() {
     // The connection closes while the call is in flight.
     let lost = peers.call(2, WAIT, Bytes::new(), HANG_TIMEOUT);
     let cut = async {
-        wait_until("the call has arrived", || server.service.waiting.load(Ordering::SeqCst) == 2)
-            .await;
+        server.service.wait_for_calls(2).await;
         peers.set_peer(2, None);
     };
     let (lost, ()) = tokio::join!(lost, cut);
@@ -309,16 +303,8 @@ async fn errors_distinguish_unanswered_calls_from_unsent_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_connection_is_closed() {
-    let (near, far) = tokio::io::duplex(1 << 20);
-    let (read, write) = tokio::io::split(near);
     let started = Instant::now();
-    let mux = Mux::start(
-        FrameReader::new(read),
-        write,
-        ConnectionRole::Client,
-        FramedTiming::default(),
-        &spawner(),
-    );
+    let (mux, _far) = client_on_pipe(FramedTiming::default());
     let deadline = started + Duration::from_secs(60);
     let call = mux.call(ECHO, Bytes::new(), deadline).await;
     assert_eq!(call, Err(CallError::TimedOut));
@@ -326,16 +312,13 @@ async fn silent_connection_is_closed() {
     let given_up = started.elapsed();
     let silent = FramedTiming::default().idle_timeout;
     assert!(given_up >= silent && given_up <= silent * 2, "after {given_up:?}");
-    drop(far);
 }
 
 #[tokio::test(start_paused = true)]
 async fn consecutive_timeouts_close_a_dead_connection_early() {
-    let (near, _far) = tokio::io::duplex(1 << 20);
-    let (read, write) = tokio::io::split(near);
     let timing = FramedTiming { idle_timeout: Duration::from_secs(600), ..FramedTiming::default() };
     let started = Instant::now();
-    let mux = Mux::start(FrameReader::new(read), write, ConnectionRole::Client, timing, &spawner());
+    let (mux, _far) = client_on_pipe(timing);
     while !mux.closed.is_cancelled() {
         let call = mux.call(ECHO, Bytes::new(), Instant::now() + Duration::from_millis(500)).await;
         assert_eq!(call, Err(CallError::TimedOut));
@@ -352,15 +335,7 @@ async fn unexpected_frames_close_the_connection() {
         Frame::without_body(FrameType::Hello, 0),
     ];
     for frame in hostile {
-        let (near, mut far) = tokio::io::duplex(1 << 20);
-        let (read, write) = tokio::io::split(near);
-        let mux = Mux::start(
-            FrameReader::new(read),
-            write,
-            ConnectionRole::Client,
-            FramedTiming::default(),
-            &spawner(),
-        );
+        let (mux, mut far) = client_on_pipe(FramedTiming::default());
         let mut bytes = bytes::BytesMut::new();
         frame.encode(&mut bytes);
         far.write_all(&bytes).await.unwrap();
@@ -379,27 +354,21 @@ struct CountingWriter {
 
 impl tokio::io::AsyncWrite for CountingWriter {
     fn poll_write(
-        self: std::pin::Pin<&mut Self>,
-        _cx: &mut std::task::Context<'_>,
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
         buf: &[u8],
-    ) -> std::task::Poll<std::io::Result<usize>> {
+    ) -> Poll<io::Result<usize>> {
         self.writes.fetch_add(1, Ordering::SeqCst);
         self.bytes.fetch_add(buf.len(), Ordering::SeqCst);
-        std::task::Poll::Ready(Ok(buf.len()))
+        Poll::Ready(Ok(buf.len()))
     }
 
-    fn poll_flush(
-        self: std::pin::Pin<&mut Self>,
-        _cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        std::task::Poll::Ready(Ok(()))
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(
-        self: std::pin::Pin<&mut Self>,
-        _cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        std::task::Poll::Ready(Ok(()))
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -408,21 +377,16 @@ async fn queued_frames_are_batched_into_few_writes() {
     let (quiet, _hold) = tokio::io::duplex(64);
     let counted = CountingWriter::default();
     let timing = FramedTiming { ping: Duration::from_secs(3600), ..FramedTiming::default() };
-    let mux = Mux::start(
-        FrameReader::new(quiet),
-        counted.clone(),
-        ConnectionRole::Client,
-        timing,
-        &spawner(),
-    );
+    let reader = FrameReader::new(quiet);
+    let mux = Mux::start(reader, counted.clone(), ConnectionRole::Client, timing, &spawner());
     // Flush the initial ping so that it is not counted.
-    mux.writer().flushed().await.unwrap();
+    mux.writer.flushed().await.unwrap();
     let before = counted.writes.load(Ordering::SeqCst);
-    let sends = (0..200).map(|n| mux.writer().send(Frame::without_body(FrameType::Pong, n)));
+    let sends = (0..200).map(|n| mux.writer.send(Frame::without_body(FrameType::Pong, n)));
     for sent in futures_util::future::join_all(sends).await {
         sent.unwrap();
     }
-    mux.writer().flushed().await.unwrap();
+    mux.writer.flushed().await.unwrap();
     let writes = counted.writes.load(Ordering::SeqCst) - before;
     // Tokio makes a busy sender yield every 128 operations, which lets the write task run.
     assert!(writes <= 8, "200 frames took {writes} writes");

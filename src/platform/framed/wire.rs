@@ -92,11 +92,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         while self.buffer.len() < HEADER_BYTES {
             if self.fill().await? == 0 {
-                return if self.buffer.is_empty() {
-                    Ok(None)
-                } else {
-                    Err(truncated_frame_error())
-                };
+                return self.buffer.is_empty().then_some(None).ok_or_else(truncated_frame_error);
             }
         }
         let mut header = &self.buffer[..HEADER_BYTES];

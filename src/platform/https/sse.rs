@@ -35,30 +35,15 @@ impl Event {
 
 /// An open event stream.
 pub struct Events {
-    endpoint: String,
-    body: Incoming,
-    parser: Parser,
-    idle: Duration,
+    pub(super) endpoint: String,
+    pub(super) body: Incoming,
+    pub(super) parser: Parser,
+    pub(super) idle: Duration,
     /// Keeps the connection open while the body is being read.
-    _connection: Option<SendRequest<Full<Bytes>>>,
+    pub(super) _connection: Option<SendRequest<Full<Bytes>>>,
 }
 
 impl Events {
-    pub(super) fn new(
-        endpoint: &str,
-        body: Incoming,
-        connection: Option<SendRequest<Full<Bytes>>>,
-        idle: Duration,
-    ) -> Self {
-        Self {
-            endpoint: endpoint.to_owned(),
-            body,
-            parser: Parser::default(),
-            idle,
-            _connection: connection,
-        }
-    }
-
     /// Returns the next event, or `None` once the server has ended the stream.
     #[boxed]
     pub async fn next(&mut self) -> Option<Result<Event, HttpError>> {
@@ -69,8 +54,7 @@ impl Events {
             let cause = match timeout(self.idle, self.body.frame()).await {
                 Ok(None) => return None,
                 Ok(Some(Ok(frame))) => {
-                    let data = frame.into_data().unwrap_or_default();
-                    match self.parser.feed(&data) {
+                    match self.parser.feed(&frame.into_data().unwrap_or_default()) {
                         Ok(()) => continue,
                         Err(reason) => Cause::Events(reason),
                     }
@@ -95,7 +79,7 @@ impl Events {
 
 /// Incremental event parser; see <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
 #[derive(Default)]
-struct Parser {
+pub(super) struct Parser {
     ready: std::collections::VecDeque<Event>,
     line: Vec<u8>,
     /// Whether the previous byte was a carriage return, in which case a following newline is part of the same line

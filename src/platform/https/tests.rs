@@ -18,7 +18,7 @@ use crate::listener::{
     ListenerLimits, MtlsIo, MtlsListener, PlainListener, serve_http, serve_http_with_drain_timeout,
 };
 use crate::net::Peer;
-use crate::testkit::{CLUSTER, HANG_TIMEOUT, TestPki, wait_until};
+use crate::testkit::{ANY_PORT, CLUSTER, HANG_TIMEOUT, TestPki, wait_until};
 
 const SHORT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -26,10 +26,6 @@ async fn listen(store: &Arc<TlsStore>, addr: SocketAddr) -> MtlsListener {
     let expect = Expect::any_of(CLUSTER, &[Class::Node, Class::Person]);
     let tls = store.server(expect, Protocol::Http);
     MtlsListener::bind(addr, tls, ListenerLimits::default()).await.unwrap()
-}
-
-fn any_port() -> SocketAddr {
-    "127.0.0.1:0".parse().unwrap()
 }
 
 struct TestServer {
@@ -60,12 +56,8 @@ impl TestServer {
             .route("/never", get(std::future::pending::<String>))
             .route("/events", get(events));
         let stop = CancellationToken::new();
-        let task = tokio::spawn(serve_http_with_drain_timeout(
-            listener,
-            app,
-            stop.clone(),
-            SHORT_DRAIN_TIMEOUT,
-        ));
+        let serve = serve_http_with_drain_timeout(listener, app, stop.clone(), SHORT_DRAIN_TIMEOUT);
+        let task = tokio::spawn(serve);
         Self { endpoint: addr.to_string(), addr, stop, task, connections }
     }
 
@@ -87,15 +79,21 @@ async fn events(headers: HeaderMap) -> ([(&'static str, &'static str); 1], Body)
     ([("content-type", "text/event-stream")], body)
 }
 
+/// Starts a server, and returns it with a client that it accepts.
+async fn start_server_and_client() -> (TestPki, TestServer, HttpsClient) {
+    let world = TestPki::new();
+    let server = TestServer::start(&world.store(Class::Node, "n1"), ANY_PORT).await;
+    let ana = client(&world, Class::Person, "ana");
+    (world, server, ana)
+}
+
 fn client(world: &TestPki, class: Class, name: &str) -> HttpsClient {
     HttpsClient::new(&world.store(class, name), Expect::nodes(CLUSTER))
 }
 
 #[tokio::test]
 async fn handlers_see_client_identity_and_connections_are_reused() {
-    let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
-    let ana = client(&world, Class::Person, "ana");
+    let (_world, server, ana) = start_server_and_client().await;
     for _ in 0..5 {
         let answer =
             ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
@@ -114,13 +112,13 @@ async fn handlers_see_client_identity_and_connections_are_reused() {
 async fn client_reconnects_after_server_restart() {
     let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
-    let server = TestServer::start(&store, any_port()).await;
+    let server = TestServer::start(&store, ANY_PORT).await;
     let ana = client(&world, Class::Person, "ana");
     ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
     let (endpoint, addr) = (server.endpoint.clone(), server.addr);
     server.stop().await;
     wait_until("the kept connection is known to be closed", || {
-        ana.idle().values().flatten().all(|kept| kept.sender.is_closed())
+        lock(&ana.idle).values().flatten().all(|kept| kept.sender.is_closed())
     })
     .await;
     let gone = ana.send(&endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap_err();
@@ -132,59 +130,49 @@ async fn client_reconnects_after_server_restart() {
     ana.send(&endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
 }
 
-/// Accepts one connection, reads a request head, and passes the connection to `then`.
-async fn one_request<F>(mut listener: MtlsListener, then: impl FnOnce(MtlsIo) -> F)
-where
-    F: Future<Output = ()>,
-{
-    let (mut io, _) = listener.next().await;
-    let mut request = Vec::new();
-    while !request.ends_with(b"\r\n\r\n") {
-        request.push(io.read_u8().await.unwrap());
-    }
-    then(io).await;
+/// Sends a request to a server that reads its head and passes the connection to `then`. Returns the client's error.
+async fn failed_request(then: impl AsyncFnOnce(MtlsIo)) -> HttpError {
+    let world = TestPki::new();
+    let mut listener = listen(&world.store(Class::Node, "n1"), ANY_PORT).await;
+    let (endpoint, ana) = (listener.addr().to_string(), client(&world, Class::Person, "ana"));
+    let serve = async {
+        let (mut io, _) = listener.next().await;
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(io.read_u8().await.unwrap());
+        }
+        then(io).await;
+    };
+    tokio::join!(ana.send(&endpoint, Request::get("/"), HANG_TIMEOUT), serve).0.unwrap_err()
 }
 
 #[tokio::test]
 async fn unanswered_request_is_never_reported_as_unsent() {
-    let world = TestPki::new();
-    let store = world.store(Class::Node, "n1");
-    let ana = client(&world, Class::Person, "ana");
-
     // The server closes the connection after reading the request.
-    let listener = listen(&store, any_port()).await;
-    let endpoint = listener.addr().to_string();
-    let close = one_request(listener, |io| async move { drop(io) });
-    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), HANG_TIMEOUT), close);
-    let error = answer.unwrap_err();
+    let error = failed_request(async |io| drop(io)).await;
     assert!(matches!(error, HttpError::NoAnswer { cause: Cause::Http(_), .. }), "{error}");
     assert!(!error.is_safe_to_retry());
 
     // The server closes the connection partway through the response.
-    let listener = listen(&store, any_port()).await;
-    let endpoint = listener.addr().to_string();
-    let half = one_request(listener, |mut io| async move {
+    let half = failed_request(async |mut io| {
         io.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nhalf").await.unwrap();
         io.flush().await.unwrap();
     });
-    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), HANG_TIMEOUT), half);
-    assert!(matches!(answer, Err(HttpError::NoAnswer { .. })), "{answer:?}");
+    let error = half.await;
+    assert!(matches!(error, HttpError::NoAnswer { .. }), "{error}");
 
     // The server never responds. The clock jumps to the deadline once the server has the request.
-    let listener = listen(&store, any_port()).await;
-    let endpoint = listener.addr().to_string();
-    let silent = one_request(listener, |io| async move {
+    let silent = failed_request(async |io| {
         tokio::time::pause();
         tokio::time::sleep(HANG_TIMEOUT * 2).await;
         tokio::time::resume();
         drop(io);
     });
-    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), HANG_TIMEOUT), silent);
-    let answer = answer.unwrap_err();
+    let answer = silent.await;
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::Timeout(_), .. }), "{answer}");
 
-    let server = TestServer::start(&store, any_port()).await;
     // The response exceeds the body size limit.
+    let (_world, server, ana) = start_server_and_client().await;
     let answer = ana.send(&server.endpoint, Request::get("/huge"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::TooLarge, .. }), "{answer}");
 }
@@ -192,7 +180,7 @@ async fn unanswered_request_is_never_reported_as_unsent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsent_request_reports_its_cause() {
     let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
+    let server = TestServer::start(&world.store(Class::Node, "n1"), ANY_PORT).await;
 
     // The server rejects worker certificates. A TLS 1.3 client learns this only after it has started sending.
     let worker = client(&world, Class::Worker, "w1");
@@ -214,7 +202,7 @@ async fn unsent_request_reports_its_cause() {
     assert!(error.to_string().contains("wrong_class"), "{error}");
 
     // The listener does not use TLS.
-    let plain = PlainListener::bind(any_port(), ListenerLimits::default()).await.unwrap();
+    let plain = PlainListener::bind(ANY_PORT, ListenerLimits::default()).await.unwrap();
     let endpoint = plain.addr().to_string();
     let health = Router::new().route("/live", get(|| async { "ok" }));
     tokio::spawn(serve_http(plain, health, CancellationToken::new()));
@@ -232,9 +220,7 @@ async fn unsent_request_reports_its_cause() {
 
 #[tokio::test]
 async fn event_streams_deliver_resume_and_time_out() {
-    let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
-    let ana = client(&world, Class::Person, "ana");
+    let (_world, server, ana) = start_server_and_client().await;
     let mut events = ana.events(&server.endpoint, "/events", None, HANG_TIMEOUT).await.unwrap();
     let first = events.next().await.unwrap().unwrap();
     assert_eq!((first.id.as_str(), first.name.as_str()), ("01", "lease"));
@@ -259,20 +245,16 @@ async fn event_streams_deliver_resume_and_time_out() {
 
 #[tokio::test]
 async fn shutdown_finishes_requests_and_aborts_endless_streams() {
-    let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
-    let ana = client(&world, Class::Person, "ana");
+    let (world, server, ana) = start_server_and_client().await;
     // This handler triggers the shutdown and responds after it has begun.
     let stop = server.stop.clone();
-    let slow = Router::new().route(
-        "/slow",
-        get(move || async move {
-            stop.cancel();
-            tokio::task::yield_now().await;
-            "done"
-        }),
-    );
-    let listener = listen(&world.store(Class::Node, "n2"), any_port()).await;
+    let stop_and_respond = move || async move {
+        stop.cancel();
+        tokio::task::yield_now().await;
+        "done"
+    };
+    let slow = Router::new().route("/slow", get(stop_and_respond));
+    let listener = listen(&world.store(Class::Node, "n2"), ANY_PORT).await;
     let endpoint = listener.addr().to_string();
     let serving = tokio::spawn(serve_http(listener, slow, server.stop.clone()));
     // This event stream never ends on its own.
@@ -292,7 +274,7 @@ async fn shutdown_finishes_requests_and_aborts_endless_streams() {
 #[tokio::test]
 async fn one_http2_connection_carries_many_requests_at_once() {
     let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
+    let server = TestServer::start(&world.store(Class::Node, "n1"), ANY_PORT).await;
     let tls = world.store(Class::Person, "ana").client(Expect::nodes(CLUSTER), Protocol::Http2);
     let io = TokioIo::new(tls.dial(&server.endpoint, HANG_TIMEOUT).await.unwrap());
     let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
@@ -324,7 +306,7 @@ async fn one_http2_connection_carries_many_requests_at_once() {
 #[tokio::test]
 async fn new_credentials_are_used_at_once() {
     let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
+    let server = TestServer::start(&world.store(Class::Node, "n1"), ANY_PORT).await;
     let store = world.store(Class::Person, "ana");
     let ana = HttpsClient::new(&store, Expect::nodes(CLUSTER));
     ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();

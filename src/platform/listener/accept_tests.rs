@@ -4,13 +4,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
 use crate::identity::Class;
-use crate::testkit::{CLUSTER, HANG_TIMEOUT, TestPki, id, one_hour_validity, wait_until};
-use crate::tls::{Expect, Protocol, Reason, TlsFiles, TlsIo, TlsStore};
-
-async fn listen(store: &Arc<TlsStore>, limits: ListenerLimits) -> MtlsListener {
-    let tls = store.server(Expect::nodes(CLUSTER), Protocol::Framed);
-    MtlsListener::bind("127.0.0.1:0".parse().unwrap(), tls, limits).await.unwrap()
-}
+use crate::testkit::{
+    CLUSTER, HANG_TIMEOUT, TestPki, id, listen_for_nodes, load_store, wait_until,
+};
+use crate::tls::{Expect, Protocol, Reason, TlsIo, TlsStore};
 
 async fn dial(client: &Arc<TlsStore>, to: SocketAddr) -> TlsIo {
     let tls = client.client(Expect::nodes(CLUSTER), Protocol::Framed);
@@ -23,7 +20,8 @@ async fn tcp_health_check_is_not_counted_as_a_rejection() {
     let store = world.store(Class::Node, "n1");
     // Allow one handshake at a time, so that connections are counted in order of arrival.
     let listener =
-        listen(&store, ListenerLimits { handshakes: 1, ..ListenerLimits::default() }).await;
+        listen_for_nodes(&store, ListenerLimits { handshakes: 1, ..ListenerLimits::default() })
+            .await;
     for reset in [false, true, false] {
         let check = TcpStream::connect(listener.addr()).await.unwrap();
         if reset {
@@ -42,9 +40,8 @@ async fn tcp_health_check_is_not_counted_as_a_rejection() {
 async fn connections_are_limited_per_identity() {
     let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
-    let mut listener =
-        listen(&store, ListenerLimits { connections_per_identity: 1, ..ListenerLimits::default() })
-            .await;
+    let limits = ListenerLimits { connections_per_identity: 1, ..ListenerLimits::default() };
+    let mut listener = listen_for_nodes(&store, limits).await;
     let (greedy, other) = (world.store(Class::Node, "n2"), world.store(Class::Node, "n3"));
     let (_first_end, (first, _)) = tokio::join!(dial(&greedy, listener.addr()), listener.next());
     let mut second = dial(&greedy, listener.addr()).await;
@@ -61,11 +58,9 @@ async fn connections_are_limited_per_identity() {
 #[tokio::test]
 async fn peer_revoked_during_its_handshake_is_rejected() {
     let world = TestPki::new();
-    let folder = world.write("n1", &world.leaf(&id(Class::Node, "n1")));
-    let list = |serials: &[Vec<u8>]| world.authority.revoke(serials, one_hour_validity()).unwrap();
-    std::fs::write(folder.join("crl.pem"), list(&[])).unwrap();
-    let store = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
-    let mut listener = listen(&store, ListenerLimits::default()).await;
+    let folder = world.write_node("n1", &[]);
+    let store = load_store(&folder);
+    let mut listener = listen_for_nodes(&store, ListenerLimits::default()).await;
 
     let (before, slow) = (world.leaf(&id(Class::Node, "n2")), world.leaf(&id(Class::Node, "n3")));
     let connected = world.store_with_leaf("n2", &before);
@@ -82,8 +77,7 @@ async fn peer_revoked_during_its_handshake_is_rejected() {
     far.write_all(&bytes[..greeting]).await.unwrap();
     let answer = far.read(&mut bytes).await.unwrap();
 
-    std::fs::write(folder.join("crl.pem"), list(&[before.generate_serial, slow.generate_serial]))
-        .unwrap();
+    world.write_crl(&folder, &[&before, &slow]);
     store.reload().unwrap();
     // The existing connection is closed, which shows that the listener has rechecked its open connections.
     let cut = tokio::time::timeout(HANG_TIMEOUT, served.read_u8()).await.expect("it is cut");

@@ -103,7 +103,7 @@ impl Drop for RequestBody {
 mod tests {
     use super::*;
     use crate::listener::{Handler, ListenerLimits, PlainListener, serve_http};
-    use crate::testkit::HANG_TIMEOUT;
+    use crate::testkit::{ANY_PORT, HANG_TIMEOUT};
     use axum::http::StatusCode;
     use axum::response::{IntoResponse as _, Response};
     use std::net::SocketAddr;
@@ -132,8 +132,7 @@ mod tests {
 
     impl Client {
         async fn connected() -> Self {
-            let any = "127.0.0.1:0".parse().unwrap();
-            let listener = PlainListener::bind(any, ListenerLimits::default()).await.unwrap();
+            let listener = PlainListener::bind(ANY_PORT, ListenerLimits::default()).await.unwrap();
             let stream = TcpStream::connect(listener.addr()).await.unwrap();
             let refuses = RejectingHandler::default();
             let refused = Arc::clone(&refuses.0);

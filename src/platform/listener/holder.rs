@@ -9,12 +9,12 @@ const LISTENING: &str = "0A";
 /// Describes the process that listens on `port`, such as `pid 4711 (cryptorun node --config n1.yaml)`. Returns `None`
 /// if `/proc` does not show it, for example because another user owns it.
 pub fn describe_port_owner(port: u16) -> Option<String> {
-    let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
+    let sockets: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
         .into_iter()
         .filter_map(|table| fs::read_to_string(table).ok())
         .flat_map(|table| listening_inodes(&table, port))
+        .map(|inode| format!("socket:[{inode}]"))
         .collect();
-    let sockets: Vec<String> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
     if sockets.is_empty() {
         return None;
     }
@@ -28,16 +28,13 @@ pub fn describe_port_owner(port: u16) -> Option<String> {
 /// Returns the inodes of the sockets that listen on `port` in a `/proc/net/tcp` table.
 fn listening_inodes(table: &str, port: u16) -> Vec<String> {
     let port = format!("{port:04X}");
-    table
-        .lines()
-        .skip(1)
-        .filter_map(|line| {
-            let columns: Vec<&str> = line.split_whitespace().collect();
-            let (_, local_port) = columns.get(1)?.rsplit_once(':')?;
-            let found = local_port == port && *columns.get(3)? == LISTENING;
-            found.then(|| columns.get(9).map(|inode| (*inode).to_owned())).flatten()
-        })
-        .collect()
+    let inode = |line: &str| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let (_, local_port) = columns.get(1)?.rsplit_once(':')?;
+        (local_port == port && *columns.get(3)? == LISTENING)
+            .then_some((*columns.get(9)?).to_owned())
+    };
+    table.lines().skip(1).filter_map(inode).collect()
 }
 
 fn owns_any_socket(pid: u32, sockets: &[String]) -> bool {

@@ -29,6 +29,7 @@ use tracing::debug;
 
 use super::body::RequestBody;
 use super::{MtlsIo, PlainIo};
+use crate::dial::ByteStream;
 
 /// Timeout for receiving the next request head. hyper includes the preceding idle time, so this is twice our client's
 /// idle timeout, to keep requests from racing with the close.
@@ -113,11 +114,7 @@ pub async fn serve_http_with_drain_timeout<L>(
 {
     let connections = TaskTracker::new();
     let abort = CancellationToken::new();
-    loop {
-        let (io, from) = tokio::select! {
-            () = stop.cancelled() => break,
-            accepted = listener.accept() => accepted,
-        };
+    while let Some((io, from)) = stop.run_until_cancelled(listener.accept()).await {
         let (handler, stop, abort) = (handler.clone(), stop.clone(), abort.clone());
         connections.spawn(async move {
             let serve = async {
@@ -126,11 +123,7 @@ pub async fn serve_http_with_drain_timeout<L>(
                     false => serve_http1(io, from, handler, stop).await,
                 }
             };
-            let ended = tokio::select! {
-                ended = serve => ended,
-                () = abort.cancelled() => Ok(()),
-            };
-            if let Err(error) = ended {
+            if let Some(Err(error)) = abort.run_until_cancelled(serve).await {
                 // A broken client connection is not a server fault, so log it at debug level.
                 debug!(%error, "connection failed");
             }
@@ -146,25 +139,20 @@ pub async fn serve_http_with_drain_timeout<L>(
     }
 }
 
-async fn serve_http1<I, A>(
-    io: I,
+async fn serve_http1<A: Clone + Send + Sync + 'static>(
+    io: impl ByteStream + 'static,
     from: A,
     handler: impl Handler<A>,
     stop: CancellationToken,
-) -> hyper::Result<()>
-where
-    I: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
-    A: Clone + Send + Sync + 'static,
-{
+) -> hyper::Result<()> {
     let service = service_fn(move |request: Request<Incoming>| {
         let (request, rest) = RequestBody::with_drain(request);
         let response = handler.clone().handle(request, from.clone());
         async move {
             let mut response = response.await;
             if !rest.read_to_end().await {
-                response
-                    .headers_mut()
-                    .insert(header::CONNECTION, HeaderValue::from_static("close"));
+                let close = HeaderValue::from_static("close");
+                response.headers_mut().insert(header::CONNECTION, close);
             }
             Ok::<Response, Infallible>(response)
         }
@@ -187,16 +175,12 @@ where
     }
 }
 
-async fn serve_http2<I, A>(
-    io: I,
+async fn serve_http2<A: Clone + Send + Sync + 'static>(
+    io: impl ByteStream + 'static,
     from: A,
     handler: impl Handler<A>,
     stop: CancellationToken,
-) -> hyper::Result<()>
-where
-    I: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
-    A: Clone + Send + Sync + 'static,
-{
+) -> hyper::Result<()> {
     let activity = Arc::new(RequestActivity::default());
     let counted = Arc::clone(&activity);
     let service = service_fn(move |request: Request<Incoming>| {
@@ -287,10 +271,6 @@ mod tests {
             drop(long);
         };
         tokio::join!(activity.wait_until_idle(span), ask);
-        assert_eq!(
-            began.elapsed(),
-            Duration::from_secs(480),
-            "not idle while a request is in flight"
-        );
+        assert_eq!(began.elapsed(), 4 * span, "not idle while a request is in flight");
     }
 }

@@ -10,24 +10,21 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::identity::{Class, SpiffeId};
 use crate::pem::PemError;
-use crate::pki::{Authority, Leaf, Validity};
-use crate::testkit::{CLUSTER, DOMAIN, HANG_TIMEOUT, TestPki, id, one_hour_validity, wait_until};
-use crate::tls::{DialError, Expect, Protocol, Reason, TlsError, TlsFiles, TlsStore, peer_id};
+use crate::pki::{Authority, Leaf, PkiError, Validity};
+use crate::testkit::{
+    ANY_PORT, CLUSTER, DOMAIN, HANG_TIMEOUT, TestPki, id, listen_for_nodes, load_store,
+    one_hour_validity, wait_until,
+};
+use crate::tls::{
+    DialError, Expect, Protocol, Reason, TlsError, TlsFiles, TlsIo, TlsStore, spiffe_of,
+};
 
-const ANY_PORT: &str = "127.0.0.1:0";
+const PAST: Validity = Validity { from_unix_s: 1_000_000_000, to_unix_s: 1_000_003_600 };
 
 async fn listen(store: &Arc<TlsStore>, expect: Expect) -> MtlsListener {
-    listen_with_timeout(store, expect, HANG_TIMEOUT).await
-}
-
-async fn listen_with_timeout(
-    store: &Arc<TlsStore>,
-    expect: Expect,
-    handshake_timeout: Duration,
-) -> MtlsListener {
-    let limits = ListenerLimits { handshake_timeout, ..ListenerLimits::default() };
+    let limits = ListenerLimits { handshake_timeout: HANG_TIMEOUT, ..ListenerLimits::default() };
     let tls = store.server(expect, Protocol::Framed);
-    MtlsListener::bind(ANY_PORT.parse().unwrap(), tls, limits).await.unwrap()
+    MtlsListener::bind(ANY_PORT, tls, limits).await.unwrap()
 }
 
 /// Builds a TLS client that presents any given certificate, or none, without the validation that our clients apply.
@@ -70,20 +67,13 @@ async fn expect_rejection(connector: TlsConnector, addr: SocketAddr) -> String {
 async fn invalid_certificates_are_rejected_and_counted_by_reason() {
     let world = TestPki::new();
     let revoked = world.leaf(&id(Class::Node, "n8"));
-    let server = world.write("server", &world.leaf(&id(Class::Node, "n1")));
-    let list = world
-        .authority
-        .revoke(std::slice::from_ref(&revoked.generate_serial), one_hour_validity())
-        .unwrap();
-    std::fs::write(server.join("crl.pem"), list).unwrap();
-    let store = TlsStore::load(TlsFiles::in_folder(&server)).unwrap();
+    let store = load_store(&world.write_node("n1", &[&revoked]));
     let expect = Expect::nodes(CLUSTER).in_region("us-east-1").with_id("n2");
-    let listener = listen(&store, expect).await;
+    let mut listener = listen(&store, expect).await;
     let mut logins = store.refusals().logins();
 
     let foreign = Authority::new(DOMAIN, CLUSTER).unwrap();
     let n2 = id(Class::Node, "n2");
-    let past = Validity { from_unix_s: 1_000_000_000, to_unix_s: 1_000_003_600 };
     let future = Validity { from_unix_s: 4_000_000_000, to_unix_s: 4_000_003_600 };
     let staging = SpiffeId { cluster: "staging".into(), ..n2.clone() };
     let elsewhere = SpiffeId { region: "eu-west-1".into(), ..n2.clone() };
@@ -96,7 +86,7 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
         (Reason::WrongClass, Some(world.leaf(&id(Class::Worker, "n2"))), "CertificateUnknown"),
         (Reason::WrongId, Some(world.leaf(&id(Class::Node, "n3"))), "CertificateUnknown"),
         (Reason::WrongId, Some(world.leaf(&elsewhere)), "CertificateUnknown"),
-        (Reason::Expired, Some(world.authority.issue(&n2, past).unwrap()), "CertificateExpired"),
+        (Reason::Expired, Some(world.authority.issue(&n2, PAST).unwrap()), "CertificateExpired"),
         (Reason::Expired, Some(world.authority.issue(&n2, future).unwrap()), "CertificateExpired"),
         (Reason::Revoked, Some(revoked), "CertificateRevoked"),
     ];
@@ -107,10 +97,8 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
         assert!(message.contains(alert), "{reason:?}: the client received {message:?}");
         counted[reason as usize] += 1;
         for other in Reason::ALL {
-            wait_until(&format!("{other:?} counted"), || {
-                store.refusals().count(other) == counted[other as usize]
-            })
-            .await;
+            let is_counted = || store.refusals().count(other) == counted[other as usize];
+            wait_until(&format!("{other:?} counted"), is_counted).await;
         }
         // Only clients that presented a certificate are reported as denied logins.
         match (leaf, logins.try_recv()) {
@@ -128,7 +116,6 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
     }
     // A valid certificate is accepted, which shows that the port works.
     let good = world.leaf(&n2);
-    let mut listener = listener;
     let addr = listener.addr().to_string();
     let client =
         world.store_with_leaf("n2", &good).client(Expect::nodes(CLUSTER), Protocol::Framed);
@@ -137,7 +124,7 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
     });
     assert_eq!(*peer.id, n2);
     assert!(peer.serial.is_some_and(|serial| serial.len() >= 2));
-    assert_eq!(peer_id(dialed.unwrap().get_ref().1), Some(id(Class::Node, "n1")));
+    assert_eq!(spiffe_of(&server_certificate(&dialed.unwrap())), Ok(id(Class::Node, "n1")));
 }
 
 /// Returns a minimal TLS 1.2 ClientHello: no session, one cipher suite, no compression and no extensions.
@@ -161,8 +148,9 @@ async fn tls12_silent_and_plaintext_clients_are_rejected_and_counted() {
         (Reason::Timeout, Vec::new(), Duration::from_millis(100)),
         (Reason::Other, b"GET / HTTP/1.1\r\n\r\n".to_vec(), HANG_TIMEOUT),
     ];
-    for (reason, message, handshake) in cases {
-        let listener = listen_with_timeout(&store, Expect::nodes(CLUSTER), handshake).await;
+    for (reason, message, handshake_timeout) in cases {
+        let limits = ListenerLimits { handshake_timeout, ..ListenerLimits::default() };
+        let listener = listen_for_nodes(&store, limits).await;
         let mut tcp = TcpStream::connect(listener.addr()).await.unwrap();
         tcp.write_all(&message).await.unwrap();
         let mut answer = Vec::new();
@@ -182,32 +170,17 @@ async fn client_rejects_an_unexpected_server_identity() {
     let addr = listener.addr().to_string();
 
     let client = world.store(Class::Node, "n1");
-    let cases = [
-        (Reason::OtherCluster, Expect::workers("staging")),
-        (Reason::WrongClass, Expect::nodes(CLUSTER)),
-        (Reason::WrongId, Expect::workers(CLUSTER).with_id("w2")),
-        (Reason::WrongId, Expect::workers(CLUSTER).in_region("eu-west-1")),
-    ];
-    for (expected, expect) in cases {
-        let dialed = client.client(expect, Protocol::Framed).dial(&addr, HANG_TIMEOUT).await;
-        match dialed {
-            Err(DialError::Untrusted { reason, .. }) => assert_eq!(reason, expected),
-            other => panic!("{expected:?}: {other:?}"),
-        }
-    }
-
-    // The same server is rejected once its certificate is revoked, and by a client that trusts another CA.
-    let folder = world.write("n2", &world.leaf(&id(Class::Node, "n2")));
-    let list = world.authority.revoke(&[server.generate_serial], one_hour_validity()).unwrap();
-    std::fs::write(folder.join("crl.pem"), list).unwrap();
-    let strict = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
-    let foreign = {
-        let world = TestPki::new();
-        world.store(Class::Node, "n1")
-    };
-    for (expected, store) in [(Reason::Revoked, strict), (Reason::UnknownCa, foreign)] {
-        let client = store.client(Expect::workers(CLUSTER), Protocol::Framed);
-        match client.dial(&addr, HANG_TIMEOUT).await {
+    let revoking = load_store(&world.write_node("n2", &[&server]));
+    let foreign = TestPki::new().store(Class::Node, "n1");
+    for (expected, store, expect) in [
+        (Reason::OtherCluster, &client, Expect::workers("staging")),
+        (Reason::WrongClass, &client, Expect::nodes(CLUSTER)),
+        (Reason::WrongId, &client, Expect::workers(CLUSTER).with_id("w2")),
+        (Reason::WrongId, &client, Expect::workers(CLUSTER).in_region("eu-west-1")),
+        (Reason::Revoked, &revoking, Expect::workers(CLUSTER)),
+        (Reason::UnknownCa, &foreign, Expect::workers(CLUSTER)),
+    ] {
+        match store.client(expect, Protocol::Framed).dial(&addr, HANG_TIMEOUT).await {
             Err(DialError::Untrusted { reason, .. }) => assert_eq!(reason, expected),
             other => panic!("{expected:?}: {other:?}"),
         }
@@ -224,10 +197,7 @@ async fn alpn_mismatch_fails_the_handshake() {
     assert!(error.to_string().contains("another protocol"), "{error}");
 }
 
-async fn connected(
-    listener: &mut MtlsListener,
-    client: &Arc<TlsStore>,
-) -> (crate::tls::TlsIo, MtlsIo) {
+async fn connected(listener: &mut MtlsListener, client: &Arc<TlsStore>) -> (TlsIo, MtlsIo) {
     let tls = client.client(Expect::anyone(CLUSTER), Protocol::Framed);
     let addr = listener.addr().to_string();
     let both = async { tokio::join!(tls.dial(&addr, HANG_TIMEOUT), listener.next()) };
@@ -235,13 +205,13 @@ async fn connected(
     (dialed.unwrap(), io)
 }
 
-async fn echo(client: &mut crate::tls::TlsIo, server: &mut MtlsIo) -> io::Result<u8> {
+async fn echo(client: &mut TlsIo, server: &mut MtlsIo) -> io::Result<u8> {
     client.write_all(b"x").await?;
     client.flush().await?;
     server.read_u8().await
 }
 
-fn server_certificate(client: &crate::tls::TlsIo) -> CertificateDer<'static> {
+fn server_certificate(client: &TlsIo) -> CertificateDer<'static> {
     client.get_ref().1.peer_certificates().unwrap()[0].clone().into_owned()
 }
 
@@ -268,7 +238,7 @@ async fn failed_reload_keeps_the_old_credentials() {
     let world = TestPki::new();
     let n1 = id(Class::Node, "n1");
     let folder = world.write("n1", &world.leaf(&n1));
-    let store = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
+    let store = load_store(&folder);
     let client = world.store(Class::Node, "n2");
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let (before, _served) = connected(&mut listener, &client).await;
@@ -285,16 +255,11 @@ async fn failed_reload_keeps_the_old_credentials() {
     std::fs::write(folder.join("ca.pem"), "nothing").unwrap();
     assert!(matches!(store.reload_if_changed(), Err(TlsError::File(PemError::Empty { .. }))));
     // The certificate has expired.
-    let past = Validity { from_unix_s: 1_000_000_000, to_unix_s: 1_000_003_600 };
-    world.write("n1", &world.authority.issue(&n1, past).unwrap());
+    world.write("n1", &world.authority.issue(&n1, PAST).unwrap());
     assert!(matches!(store.reload_if_changed(), Err(TlsError::NotValid { .. })));
 
     let (after, _served) = connected(&mut listener, &client).await;
-    assert_eq!(
-        server_certificate(&before),
-        server_certificate(&after),
-        "the old certificate is still shown"
-    );
+    assert_eq!(server_certificate(&before), server_certificate(&after), "it was replaced");
 
     // Valid files are loaded again after the failures.
     world.write("n1", &world.leaf(&n1));
@@ -334,11 +299,8 @@ async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
 #[tokio::test]
 async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
     let world = TestPki::new();
-    let folder = world.write("n1", &world.leaf(&id(Class::Node, "n1")));
-    let files = TlsFiles { crl: Some(folder.join("crl.pem")), ..TlsFiles::in_folder(&folder) };
-    let none = world.authority.revoke(&[], one_hour_validity()).unwrap();
-    std::fs::write(folder.join("crl.pem"), none).unwrap();
-    let store = TlsStore::load(files).unwrap();
+    let folder = world.write_node("n1", &[]);
+    let store = load_store(&folder);
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
 
     let bad = world.leaf(&id(Class::Node, "n2"));
@@ -348,8 +310,7 @@ async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
         connected(&mut listener, &world.store(Class::Node, "n3")).await;
     assert_eq!(echo(&mut bad_end, &mut bad_served).await.unwrap(), b'x');
 
-    let list = world.authority.revoke(&[bad.generate_serial], one_hour_validity()).unwrap();
-    std::fs::write(folder.join("crl.pem"), list).unwrap();
+    world.write_crl(&folder, &[&bad]);
     store.reload().unwrap();
     // The reload aborts the revoked peer's connection.
     let cut = tokio::time::timeout(HANG_TIMEOUT, bad_served.read_u8()).await.expect("is cut off");
@@ -396,8 +357,7 @@ async fn connections_beyond_the_bound_wait_until_one_closes() {
     let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
     let limits = ListenerLimits { connections: 1, ..ListenerLimits::default() };
-    let tls = store.server(Expect::nodes(CLUSTER), Protocol::Framed);
-    let mut listener = MtlsListener::bind(ANY_PORT.parse().unwrap(), tls, limits).await.unwrap();
+    let mut listener = listen_for_nodes(&store, limits).await;
     let (_first_end, first) = connected(&mut listener, &store).await;
 
     let client = store.client(Expect::nodes(CLUSTER), Protocol::Framed);
@@ -412,11 +372,17 @@ async fn connections_beyond_the_bound_wait_until_one_closes() {
     assert!(dialed.is_ok());
 }
 
-#[test]
-fn ca_loaded_from_disk_issues_valid_certificates() {
+/// Returns a new CA and the folder in which it is saved.
+fn saved_authority() -> (TestPki, std::path::PathBuf) {
     let world = TestPki::new();
     let folder = world.dir.path().join("authority");
     world.authority.write(&folder).unwrap();
+    (world, folder)
+}
+
+#[test]
+fn ca_loaded_from_disk_issues_valid_certificates() {
+    let (world, folder) = saved_authority();
     let again = Authority::load(&folder).unwrap();
     assert_eq!((again.trust_domain(), again.cluster()), (DOMAIN, CLUSTER));
     // A certificate signed by the loaded CA verifies against the original CA's certificate.
@@ -445,16 +411,14 @@ fn concurrent_ca_creation_leaves_one_intact_ca() {
 
 #[test]
 fn revocation_does_not_overwrite_a_foreign_crl() {
-    let world = TestPki::new();
-    let folder = world.dir.path().join("authority");
-    world.authority.write(&folder).unwrap();
+    let (world, folder) = saved_authority();
     let other =
         Authority::new(DOMAIN, CLUSTER).unwrap().revoke(&[vec![7]], one_hour_validity()).unwrap();
     let own = std::fs::read_to_string(folder.join("crl.pem")).unwrap();
     std::fs::write(folder.join("crl.pem"), own + &other).unwrap();
     let cert = world.write("a", &world.leaf(&id(Class::Node, "a"))).join("cert.pem");
     let refused = world.authority.add_to_crl(&folder, &cert);
-    assert!(matches!(refused, Err(crate::pki::PkiError::OtherList { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(PkiError::OtherList { .. })), "{refused:?}");
 }
 
 #[test]
@@ -465,12 +429,12 @@ fn csr_is_signed_only_for_its_own_identity() {
     let folder = world.dir.path().join("n1");
     request.write(&folder).unwrap();
     let other = world.authority.sign(&request.csr_pem, &id(Class::Node, "n2"), one_hour_validity());
-    assert!(matches!(other, Err(crate::pki::PkiError::OtherRequest { .. })));
+    assert!(matches!(other, Err(PkiError::OtherRequest { .. })));
 
     let cert = world.authority.sign(&request.csr_pem, &n1, one_hour_validity()).unwrap();
     std::fs::write(folder.join("cert.pem"), cert).unwrap();
     std::fs::write(folder.join("ca.pem"), world.authority.cert_pem()).unwrap();
-    assert_eq!(TlsStore::load(TlsFiles::in_folder(&folder)).unwrap().id(), n1);
+    assert_eq!(load_store(&folder).id(), n1);
 }
 
 /// Writes credentials with a leaf issued by `signer`, plus the `trusted` CAs and their revocation lists.
@@ -533,9 +497,7 @@ fn duplicate_ca_names_are_rejected_when_crls_are_used() {
 
 #[test]
 fn revocation_is_idempotent_and_rejects_foreign_certificates() {
-    let world = TestPki::new();
-    let folder = world.dir.path().join("authority");
-    world.authority.write(&folder).unwrap();
+    let (world, folder) = saved_authority();
     let issue = |name: &str, authority: &Authority| {
         let leaf = authority.issue(&id(Class::Node, name), one_hour_validity()).unwrap();
         leaf.write(authority, &world.dir.path().join(name)).unwrap();
@@ -546,7 +508,7 @@ fn revocation_is_idempotent_and_rejects_foreign_certificates() {
     let counts = [&first, &first, &second].map(|cert| revoke(cert).unwrap());
     assert_eq!(counts, [1, 1, 2]);
     let foreign = issue("c", &Authority::new(DOMAIN, CLUSTER).unwrap());
-    assert!(matches!(revoke(&foreign), Err(crate::pki::PkiError::NotOurs { .. })));
+    assert!(matches!(revoke(&foreign), Err(PkiError::NotOurs { .. })));
     assert!(revoke(&folder).is_err(), "a folder is no certificate");
 
     let list = std::fs::read_to_string(folder.join("crl.pem")).unwrap();

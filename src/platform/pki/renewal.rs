@@ -64,14 +64,12 @@ impl Authority {
     pub fn extend(&mut self, folder: &Path, validity: Validity) -> Result<(), PkiError> {
         let path = folder.join("ca.pem");
         if PemBlocks::read(&path)?.certificates.len() > 1 {
-            return Err(PkiError::NotAuthority {
-                path,
-                reason: "it holds other certificates as well",
-            });
+            let reason = "it holds other certificates as well";
+            return Err(PkiError::NotAuthority { path, reason });
         }
         let mut params = authority_params(&self.name, &self.trust_domain, &self.cluster);
         set_validity(&mut params, validity);
-        params.serial_number = Some(generate_serial()?.1);
+        params.serial_number = Some(generate_serial()?.into());
         self.cert_pem = params.self_signed(self.issuer.key())?.pem();
         replace(&path, &self.cert_pem, 0o644)
     }
@@ -82,7 +80,6 @@ pub fn request_with_key(key: &Path, id: &SpiffeId, hosts: &[&str]) -> Result<Str
     let keys = PemBlocks::read(key)?.keys;
     let first =
         keys.first().ok_or(PemError::Empty { path: key.to_owned(), what: "private key" })?;
-    Ok(leaf_params(id, subject_alt_names_for(hosts)?)?
-        .serialize_request(&KeyPair::try_from(first)?)?
-        .pem()?)
+    let params = leaf_params(id, subject_alt_names_for(hosts)?)?;
+    Ok(params.serialize_request(&KeyPair::try_from(first)?)?.pem()?)
 }

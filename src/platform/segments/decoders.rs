@@ -12,17 +12,13 @@ use crate::disk::{BLOCK, Disk, OpenMode, SimDisk};
 
 const OWNER: Owner = Owner([7; 16]);
 
-/// Runs recovery on `bytes` as a whole segment file.
-pub fn segment(bytes: &[u8]) {
-    open(bytes);
-}
-
 /// Like [`segment`], but builds a valid header and valid record checksums around the input.
 pub fn segment_batches(bytes: &[u8]) {
-    open(&with_checksums(bytes));
+    segment(&with_checksums(bytes));
 }
 
-fn open(file: &[u8]) {
+/// Runs recovery on the bytes of a whole segment file.
+pub fn segment(file: &[u8]) {
     let disk = SimDisk::new();
     let made = disk.create_dir_all(Path::new("log")).and_then(|()| {
         let path = Path::new("log").join(file_name(0));

@@ -1,7 +1,6 @@
 //! The log's write queue, the writer loop that drains it, and the state that they share with readers.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::future::Future;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -17,10 +16,11 @@ use super::space::{DISK_FULL_RETRY_INTERVAL, SpaceMonitor};
 use super::spare::Spares;
 use super::writer::{SegmentWriter, WrittenBatch, record_bytes};
 use super::{
-    LogOffset, MAX_QUEUED_BYTES, MAX_RECORD_BYTES, OnDurable, OnDurableAt, SegmentLogFailure,
+    LogOffset, MAX_QUEUED_BYTES, MAX_RECORD_BYTES, OnDurableAt, SegmentLogFailure,
     SegmentOpenError, Settings, SyncDelay, WriterMode,
 };
 use crate::disk::{BLOCK, Disk};
+use crate::lock;
 
 /// Queued bytes above which lazy records are written without waiting for a sync request.
 const MAX_LAZY_BYTES: usize = 1 << 20;
@@ -81,22 +81,8 @@ struct Queue {
 struct Item {
     /// The record's kind and body, or `None` for a flush request.
     record: Option<(u8, Vec<u8>)>,
-    completion: Option<Completion>,
-}
-
-/// Callback to run when an item becomes durable or fails.
-pub enum Completion {
-    Done(OnDurable),
-    WithOffset(OnDurableAt),
-}
-
-impl Completion {
-    fn call(self, result: io::Result<LogOffset>) {
-        match self {
-            Self::Done(done) => done(result.map(drop)),
-            Self::WithOffset(placed) => placed(result),
-        }
-    }
+    /// Callback to run when the item becomes durable or fails.
+    completion: Option<OnDurableAt>,
 }
 
 enum WriterAction {
@@ -113,12 +99,12 @@ pub fn start(
     settings.segment_bytes = settings.segment_bytes.max(1).next_multiple_of(BLOCK);
     let (disk, dir, owner) = (recovered.disk.clone(), recovered.dir.clone(), settings.owner);
     let segments = std::mem::take(&mut recovered.segments);
-    let size = settings.segment_bytes;
-    let space = Arc::new(SpaceMonitor::new(disk.clone(), dir.clone(), size));
+    let space = Arc::new(SpaceMonitor::new(disk.clone(), dir.clone(), settings.segment_bytes));
     let spares = match driver {
-        WriterMode::Thread => Spares::with_thread(disk.clone(), dir.clone(), size, space.clone())
-            .file_context(disk.as_ref(), "start a thread for", &dir)?,
-        WriterMode::Task { .. } => Spares::inline(disk.clone(), dir.clone(), size, space.clone()),
+        WriterMode::Thread => {
+            Spares::with_thread(space.clone()).file_context(&*disk, "start a thread for", &dir)?
+        }
+        WriterMode::Task { .. } => Spares::inline(space.clone()),
     };
     let layout = Layout::of(&settings);
     let (writer, first_segment) = SegmentWriter::new(recovered, settings, spares)?;
@@ -202,7 +188,8 @@ fn run_thread(mut running: RunningWriter) {
 async fn run_task(mut running: RunningWriter, sync_delay: SyncDelay) {
     let RunningWriter { writer, shared: WriterExitGuard(shared) } = &mut running;
     loop {
-        match shared.next(writer.batch_bytes()) {
+        let action = lock(&shared.queue).next(writer.batch_bytes());
+        match action {
             WriterAction::Write(items) => {
                 let result = loop {
                     match write(writer, &items) {
@@ -251,7 +238,7 @@ impl SharedLogState {
         &self,
         kind: u8,
         fill: impl FnOnce(&mut Vec<u8>),
-        completion: Option<Completion>,
+        completion: Option<OnDurableAt>,
     ) {
         assert!(kind <= MAX_KIND, "kind {kind} is reserved");
         let mut body = Vec::new();
@@ -262,13 +249,13 @@ impl SharedLogState {
             };
             let error =
                 format!("record of {} bytes, at most {MAX_RECORD_BYTES} are kept", body.len());
-            return completion.call(Err(io::Error::new(io::ErrorKind::InvalidInput, error)));
+            return completion(Err(io::Error::new(io::ErrorKind::InvalidInput, error)));
         }
         self.push(Item { record: Some((kind, body)), completion });
     }
 
-    pub fn flush(&self, done: OnDurable) {
-        self.push(Item { record: None, completion: Some(Completion::Done(done)) });
+    pub fn flush(&self, done: OnDurableAt) {
+        self.push(Item { record: None, completion: Some(done) });
     }
 
     fn push(&self, item: Item) {
@@ -276,7 +263,7 @@ impl SharedLogState {
         if queue.stopped || queue.closing {
             drop(queue);
             if let Some(completion) = item.completion {
-                completion.call(Err(self.stopped_error()));
+                completion(Err(self.stopped_error()));
             }
             return;
         }
@@ -290,11 +277,8 @@ impl SharedLogState {
         drop(queue);
         if too_much {
             let source = io::Error::new(io::ErrorKind::TimedOut, "the queue is full");
-            self.fail(FileFailure {
-                action: "keep up in",
-                path: self.disk.display_path(&self.dir),
-                source,
-            });
+            let path = self.disk.display_path(&self.dir);
+            self.fail(FileFailure { action: "keep up in", path, source });
         } else if wanted {
             self.wake();
         }
@@ -316,10 +300,8 @@ impl SharedLogState {
     }
 
     pub async fn closed(&self) -> io::Result<()> {
-        match self.wait_for_state(|state| state.writer_exited).await.failure {
-            Some(failure) => Err(failure.to_io()),
-            None => Ok(()),
-        }
+        let state = self.wait_for_state(|state| state.writer_exited).await;
+        state.failure.map_or(Ok(()), |failure| Err(failure.to_io()))
     }
 
     pub async fn failed(&self) -> SegmentLogFailure {
@@ -377,12 +359,8 @@ impl SharedLogState {
         if !(first..=last).contains(&number) {
             return Ok(None);
         }
-        let mender = SegmentRepairer {
-            disk: self.disk.as_ref(),
-            dir: &self.dir,
-            layout: self.layout,
-            filler,
-        };
+        let mender =
+            SegmentRepairer { disk: &*self.disk, dir: &self.dir, layout: self.layout, filler };
         if mender.is_detached(last, end, size)? {
             // Further appends would be acknowledged and then lost, so stop the log. The next start repairs it.
             let gone = || io::Error::other("the file was deleted or replaced");
@@ -404,21 +382,15 @@ impl SharedLogState {
         Ok(Some(mended))
     }
 
-    fn wait_for_state(&self, predicate: impl Fn(&State) -> bool) -> impl Future<Output = State> {
+    async fn wait_for_state(&self, predicate: impl Fn(&State) -> bool) -> State {
         let mut states = self.state.subscribe();
-        async move {
-            // `wait_for` cannot fail, because `self` owns the sender and outlives the future.
-            states.wait_for(predicate).await.map(|state| state.clone()).unwrap_or_default()
-        }
+        // `wait_for` cannot fail, because `self` owns the sender and outlives the future.
+        states.wait_for(predicate).await.map(|state| state.clone()).unwrap_or_default()
     }
 
     fn wake(&self) {
         self.work.notify_one();
         self.work_for_task.notify_one();
-    }
-
-    fn next(&self, limit: usize) -> WriterAction {
-        lock(&self.queue).next(limit)
     }
 
     fn wait(&self, limit: usize) -> Option<Vec<Item>> {
@@ -436,10 +408,8 @@ impl SharedLogState {
 
     /// Waits one retry interval for disk space. Returns `false` if the log is closing or stopped.
     fn wait_for_space(&self) -> bool {
-        let queue = lock(&self.queue);
-        let waited = self
-            .work
-            .wait_timeout_while(queue, DISK_FULL_RETRY_INTERVAL, |queue| !queue.is_ending());
+        let (queue, is_running) = (lock(&self.queue), |queue: &mut Queue| !queue.is_ending());
+        let waited = self.work.wait_timeout_while(queue, DISK_FULL_RETRY_INTERVAL, is_running);
         let (queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
         !queue.is_ending()
     }
@@ -468,17 +438,14 @@ impl SharedLogState {
                 written.offsets
             }
             Ok(None) => Vec::new(),
-            Err(failed) => {
-                self.fail_with(failed, items);
-                return;
-            }
+            Err(failed) => return self.fail_with(failed, items),
         };
         self.drained.notify_waiters();
         let mut offsets = offsets.into_iter();
         for item in items {
             let offset = if item.record.is_some() { offsets.next() } else { None };
             if let Some(completion) = item.completion {
-                completion.call(Ok(offset.unwrap_or_default()));
+                completion(Ok(offset.unwrap_or_default()));
             }
         }
     }
@@ -503,7 +470,7 @@ impl SharedLogState {
         self.drained.notify_waiters();
         self.wake();
         for completion in items.into_iter().chain(waiting).filter_map(|item| item.completion) {
-            completion.call(Err(self.stopped_error()));
+            completion(Err(self.stopped_error()));
         }
     }
 
@@ -560,8 +527,4 @@ impl Queue {
         self.bytes = 0;
         std::mem::take(&mut self.items)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

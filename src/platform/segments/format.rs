@@ -144,6 +144,15 @@ impl Salt {
         frame[4..].copy_from_slice(&self.crc(offset, len, content).to_le_bytes());
     }
 
+    /// Encodes a record of version 1 with the checksum for `offset`.
+    #[cfg(test)]
+    pub fn record(self, kind: u8, body: &[u8], offset: u64) -> Vec<u8> {
+        let mut record = Vec::new();
+        push_record(&mut record, kind, 1, body);
+        self.write_checksum(&mut record, offset);
+        record
+    }
+
     /// Decodes the record at the start of `bytes`, which is at `offset` in the segment. Returns `None` if it is
     /// truncated or its checksum is wrong.
     pub fn decode_record(self, bytes: &[u8], offset: u64) -> Option<RecordFrame<'_>> {
@@ -152,12 +161,8 @@ impl Salt {
             RECORD_PREFIX_BYTES.checked_add(usize::try_from(u32::from_le_bytes(len)).ok()?)?;
         let content = bytes.get(RECORD_PREFIX_BYTES..size)?;
         let (&[kind, version], body) = content.split_first_chunk()?;
-        (u32_at(bytes, 4)? == self.crc(offset, len, content)).then_some(RecordFrame {
-            kind,
-            version,
-            body,
-            size,
-        })
+        let is_intact = u32_at(bytes, 4)? == self.crc(offset, len, content);
+        is_intact.then_some(RecordFrame { kind, version, body, size })
     }
 
     /// Decodes the BEGIN record at offset `at`, if there is one.
@@ -189,14 +194,8 @@ pub struct BatchBegin {
 impl RecordFrame<'_> {
     pub fn begin(&self) -> Option<BatchBegin> {
         let body: &[u8; BEGIN_BODY] = self.body.try_into().ok()?;
-        if body[14] != MARK {
-            return None;
-        }
-        Some(BatchBegin {
-            number: u64_at(body, 0)?,
-            bytes: u32_at(body, 8)?,
-            padded: body[12] != 0,
-        })
+        let (number, bytes) = (u64_at(body, 0)?, u32_at(body, 8)?);
+        (body[14] == MARK).then_some(BatchBegin { number, bytes, padded: body[12] != 0 })
     }
 }
 
@@ -271,21 +270,12 @@ mod tests {
 
     const OWNER: Owner = Owner(*b"clusterAnode0001");
 
-    fn checksummed_record(salt: Salt, offset: u64) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        push_record(&mut bytes, 3, 1, b"vote");
-        salt.write_checksum(&mut bytes, offset);
-        bytes
-    }
-
     #[test]
     fn checksum_binds_a_record_to_owner_segment_and_offset() {
         let salt = Salt::new(OWNER, 5);
-        let bytes = checksummed_record(salt, 100);
-        assert_eq!(
-            salt.decode_record(&bytes, 100).map(|f| (f.kind, f.version, f.size)),
-            Some((3, 1, 14))
-        );
+        let bytes = salt.record(3, b"vote", 100);
+        let frame = salt.decode_record(&bytes, 100).unwrap();
+        assert_eq!((frame.kind, frame.version, frame.size), (3, 1, 14));
         assert!(salt.decode_record(&bytes, 101).is_none(), "another place");
         assert!(Salt::new(OWNER, 6).decode_record(&bytes, 100).is_none(), "another segment");
         assert!(Salt::new(Owner([0; 16]), 5).decode_record(&bytes, 100).is_none(), "another owner");
@@ -310,9 +300,7 @@ mod tests {
         let salt = Salt::new(OWNER, 5);
         let body = BatchBegin { number: 9, bytes: 50, padded: true }.body();
         for len in 0..BEGIN_BODY {
-            let mut bytes = Vec::new();
-            push_record(&mut bytes, BEGIN, 1, &body[..len]);
-            salt.write_checksum(&mut bytes, 0);
+            let bytes = salt.record(BEGIN, &body[..len], 0);
             assert!(salt.decode_record(&bytes, 0).is_some());
             assert!(salt.decode_begin(&bytes, 0).is_none(), "{len} bytes");
         }
@@ -330,19 +318,11 @@ mod tests {
             first_batch: 9,
         };
         assert_eq!(SegmentHeader::decode(&header.encode()), Some(header));
-        let mut begin = Vec::new();
-        push_record(
-            &mut begin,
-            BEGIN,
-            1,
-            &BatchBegin { number: 9, bytes: 50, padded: true }.body(),
-        );
-        header.salt().write_checksum(&mut begin, 64);
-        let mut end = Vec::new();
-        push_record(&mut end, END, 1, &[MARK]);
-        header.salt().write_checksum(&mut end, 103);
+        let begin = BatchBegin { number: 9, bytes: 50, padded: true };
+        let begin = header.salt().record(BEGIN, &begin.body(), 64);
+        let end = header.salt().record(END, &[MARK], 103);
         let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-        let record = checksummed_record(header.salt(), 89);
+        let record = header.salt().record(3, b"vote", 89);
         let all = [hex(&header.encode()), hex(&begin), hex(&record), hex(&end)];
         assert_eq!(all.join("\n"), include_str!("format-1.golden").trim_end());
     }

@@ -51,11 +51,8 @@ pub fn repair_closed_log(
     // Include the previous segment: batches missing from its end are detected only when the next segment is read.
     for number in segment.saturating_sub(1).max(first)..=segment {
         let tail = if number == last { SegmentPosition::Last } else { SegmentPosition::Followed };
-        let done = repairer.repair(number, tail).file_context(
-            disk,
-            "mend",
-            &dir.join(file_name(number)),
-        )?;
+        let path = dir.join(file_name(number));
+        let done = repairer.repair(number, tail).file_context(disk, "mend", &path)?;
         repaired.extend(done.map(|(repaired, _)| repaired));
     }
     if repaired.is_empty() { Err(error) } else { Ok(repaired) }
@@ -141,11 +138,8 @@ impl SegmentRepairer<'_> {
         } else {
             disk::replace(self.disk, &path, &new)?;
         }
-        let repaired = RepairedSegment {
-            path: self.disk.display_path(&path),
-            segment: number,
-            offset: offset as u64,
-        };
+        let path = self.disk.display_path(&path);
+        let repaired = RepairedSegment { path, segment: number, offset: offset as u64 };
         let (size, end) = (new.len() as u64, end as u64);
         Ok(Some((repaired, Segment { size, end, is_checked: true, has_records: true })))
     }

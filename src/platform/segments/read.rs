@@ -106,13 +106,8 @@ impl Reader {
         file.read_at(&mut bytes, 0).map_err(io)?;
         let mine = |h: &SegmentHeader| h.owner == shared.owner && h.segment == from.segment;
         let Some(header) = SegmentHeader::decode(&bytes).filter(mine) else {
-            let why = "the header has changed";
-            return Err(SegmentReadError::Corrupt {
-                path: shown,
-                segment: from.segment,
-                offset: 0,
-                why,
-            });
+            let (segment, why) = (from.segment, "the header has changed");
+            return Err(SegmentReadError::Corrupt { path: shown, segment, offset: 0, why });
         };
         Ok(Self {
             path: shown,

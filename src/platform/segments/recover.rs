@@ -29,7 +29,7 @@ pub struct Recovered {
     pub lock: Box<dyn DiskLock>,
     pub segments: BTreeMap<u64, Segment>,
     /// The last segment, open for writing. `None` for a new log.
-    pub last: Option<LastSegment>,
+    pub last: Option<ActiveSegment>,
     pub next_batch: u64,
 }
 
@@ -45,7 +45,7 @@ pub struct Segment {
     pub has_records: bool,
 }
 
-pub struct LastSegment {
+pub struct ActiveSegment {
     pub header: SegmentHeader,
     pub file: Box<dyn DiskFile>,
     /// Offset at which the next batch is written.
@@ -96,7 +96,8 @@ pub fn recover(
         if is_last {
             let sealed = found.last.as_ref().is_none_or(|last| last.len() == BATCH_OVERHEAD);
             let file = scan.finalize_tail(&found)?;
-            last = Some(LastSegment { header, file, next: found.next as u64, has_records, sealed });
+            last =
+                Some(ActiveSegment { header, file, next: found.next as u64, has_records, sealed });
         }
     }
 
@@ -167,12 +168,10 @@ pub fn verify_segment(
         .read(&path)
         .map_err(|it| SegmentReadError::of(disk.display_path(&path), number, it))?;
     let scan = Scan::whole(disk, &path, &bytes, number);
-    let checked = || -> Result<(SegmentHeader, ScanResult), SegmentOpenError> {
-        let header = scan.header(owner, None)?;
-        let found = scan.batches(&header, false, &mut |_| {})?;
-        Ok((header, found))
-    };
-    let (header, found) = checked().map_err(|error| match error {
+    let checked = scan
+        .header(owner, None)
+        .and_then(|header| Ok((header, scan.batches(&header, false, &mut |_| {})?)));
+    let (header, found) = checked.map_err(|error| match error {
         SegmentOpenError::Corrupt { path, segment, offset, why } => {
             SegmentReadError::Corrupt { path, segment, offset, why }
         }
@@ -306,9 +305,8 @@ impl<'a> Scan<'a> {
                     found.next_batch += 1;
                 }
                 Err(bad) => {
-                    let above = number;
                     let followed =
-                        || find_begin_above(self.bytes, salt, found.next + 1, above).is_some();
+                        || find_begin_above(self.bytes, salt, found.next + 1, number).is_some();
                     if !is_last || !bad.unfinished || followed() {
                         return Err(self.corrupt(bad.offset, bad.why));
                     }
@@ -328,11 +326,8 @@ impl<'a> Scan<'a> {
         let byte = |at: usize| self.bytes.get(at).copied().unwrap_or(0);
         let Some(begin) = salt.decode_begin(self.bytes, at) else {
             let unfinished = byte(at) == 0 || byte(at + BEGIN_SIZE - 1) == 0;
-            return Err(BatchError {
-                offset: at,
-                why: "the batch has an invalid start",
-                unfinished,
-            });
+            let why = "the batch has an invalid start";
+            return Err(BatchError { offset: at, why, unfinished });
         };
         let bad = |offset, why| Err(BatchError { offset, why, unfinished: false });
         if begin.number != number {
@@ -376,11 +371,8 @@ impl<'a> Scan<'a> {
                 "truncated a torn tail"
             );
             let zeros = vec![0; used - found.end];
-            file.write_at(&zeros, found.end as u64).file_context(
-                disk,
-                "cut the torn tail of",
-                path,
-            )?;
+            let zeroed = file.write_at(&zeros, found.end as u64);
+            zeroed.file_context(disk, "cut the torn tail of", path)?;
         }
         if let Some(last) = found.last.clone() {
             let again = &self.bytes[last.clone()];
@@ -401,15 +393,8 @@ fn pad(at: usize) -> usize {
 fn has_zeroed_sector(bytes: &[u8], batch: Range<usize>) -> bool {
     /// The smallest unit that a device writes atomically.
     const SECTOR: usize = 512;
-    let mut at = batch.start;
-    while at < batch.end {
-        let end = (at / SECTOR * SECTOR + SECTOR).min(batch.end);
-        if all_zero(&bytes[at..end]) {
-            return true;
-        }
-        at = end;
-    }
-    false
+    let part = |sector: usize| batch.start.max(sector)..batch.end.min(sector + SECTOR);
+    (batch.start / SECTOR * SECTOR..batch.end).step_by(SECTOR).any(|at| all_zero(&bytes[part(at)]))
 }
 
 pub fn record(segment: u64, offset: u64, frame: &format::RecordFrame<'_>) -> SegmentRecord {

@@ -14,10 +14,10 @@ use crate::disk::Disk;
 pub const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct SpaceMonitor {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
+    pub disk: Arc<dyn Disk>,
+    pub dir: PathBuf,
     /// Bytes needed for one segment.
-    needed: u64,
+    pub needed: u64,
     state: watch::Sender<Option<NoSpace>>,
 }
 

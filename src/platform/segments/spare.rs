@@ -4,7 +4,7 @@
 //! 90 to 320 ms, which is too long for the writer to spend between two batches.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 
 use super::error::{FileFailure, IoContext};
 use super::space::{DISK_FULL_RETRY_INTERVAL, SpaceMonitor};
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{DiskFile, OpenMode};
 
 /// A preallocated, zeroed file that has no segment number yet.
 pub struct Spare {
@@ -23,10 +23,7 @@ pub struct Spare {
 
 /// Supplies preallocated segment files to the writer.
 pub struct Spares {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    size: u64,
-    space: Arc<SpaceMonitor>,
+    pub space: Arc<SpaceMonitor>,
     source: Source,
 }
 
@@ -45,67 +42,48 @@ struct PreallocationThread {
 
 impl Spares {
     /// Creates a supply that allocates spares on the caller's thread.
-    pub fn inline(disk: Arc<dyn Disk>, dir: PathBuf, size: u64, space: Arc<SpaceMonitor>) -> Self {
-        Self { disk, dir, size, space, source: Source::Inline(None) }
+    pub fn inline(space: Arc<SpaceMonitor>) -> Self {
+        Self { space, source: Source::Inline(None) }
     }
 
     /// Creates a supply whose background thread keeps one spare ready.
-    pub fn with_thread(
-        disk: Arc<dyn Disk>,
-        dir: PathBuf,
-        size: u64,
-        space: Arc<SpaceMonitor>,
-    ) -> io::Result<Self> {
+    pub fn with_thread(space: Arc<SpaceMonitor>) -> io::Result<Self> {
         let (sender, ready) = sync_channel(0);
         let stop = Arc::new(AtomicBool::new(false));
-        let maker = (disk.clone(), dir.clone(), space.clone(), stop.clone());
-        let thread =
-            std::thread::Builder::new().name("segments-ahead".into()).spawn(move || {
-                let (disk, dir, space, stop) = maker;
-                let mut n = 0_u64;
-                while !stop.load(Ordering::Relaxed) {
-                    let path = dir.join(format!("ahead-{n}.new"));
-                    let made = create_spare(disk.as_ref(), path, size, &stop, &space);
-                    match made {
-                        Err(failed) if failed.is_retryable() => {
-                            // Pass the error to the writer if it is waiting; it will retry.
-                            drop(sender.try_send(Err(failed)));
-                            std::thread::park_timeout(DISK_FULL_RETRY_INTERVAL);
-                        }
-                        _ if stop.load(Ordering::Relaxed) => break,
-                        made => match sender.send(made) {
-                            Ok(()) => n += 1,
-                            Err(_) => break,
-                        },
+        let shared = (space.clone(), stop.clone());
+        let run = move || {
+            let (space, stop) = shared;
+            let mut n = 0_u64;
+            while !stop.load(Ordering::Relaxed) {
+                match create_spare(&space, &format!("ahead-{n}.new"), space.needed, &stop) {
+                    Err(failed) if failed.is_retryable() => {
+                        // Pass the error to the writer if it is waiting; it will retry.
+                        drop(sender.try_send(Err(failed)));
+                        std::thread::park_timeout(DISK_FULL_RETRY_INTERVAL);
                     }
+                    _ if stop.load(Ordering::Relaxed) => break,
+                    made => match sender.send(made) {
+                        Ok(()) => n += 1,
+                        Err(_) => break,
+                    },
                 }
-            })?;
+            }
+        };
+        let thread = std::thread::Builder::new().name("segments-ahead".into()).spawn(run)?;
         let source = Source::Thread(PreallocationThread { ready, stop, thread: Some(thread) });
-        Ok(Self { disk, dir, size, space, source })
+        Ok(Self { space, source })
     }
 
     /// Preallocates a spare, unless a background thread does so. Returns `false` if the disk is full.
     pub fn preallocate(&mut self) -> bool {
         if let Source::Inline(ready @ None) = &mut self.source {
-            let path = self.dir.join("ahead.new");
-            let made = create_spare(
-                self.disk.as_ref(),
-                path,
-                self.size,
-                &AtomicBool::new(false),
-                &self.space,
-            );
-            match made {
+            match create_spare(&self.space, "ahead.new", self.space.needed, &AtomicBool::new(false))
+            {
                 Ok(spare) => *ready = Some(spare),
                 Err(failed) => return !failed.is_retryable(), // Other errors surface in `take`.
             }
         }
         true
-    }
-
-    /// Records that a batch that was waiting for disk space has been written.
-    pub fn mark_space_available(&self) {
-        self.space.mark_available();
     }
 
     /// Returns a spare of at least `size` bytes.
@@ -120,24 +98,14 @@ impl Spares {
             },
         };
         let Some(mut spare) = ready else {
-            let path = self.dir.join("now.new");
-            let size = self.size.max(size);
-            return create_spare(
-                self.disk.as_ref(),
-                path,
-                size,
-                &AtomicBool::new(false),
-                &self.space,
-            );
+            let size = self.space.needed.max(size);
+            return create_spare(&self.space, "now.new", size, &AtomicBool::new(false));
         };
         if spare.size < size {
-            let path = &spare.path;
-            let extended = zero(spare.file.as_mut(), spare.size, size, &AtomicBool::new(false))
-                .file_context(self.disk.as_ref(), "extend", path);
-            if let Err(failed) = extended {
-                let _ = self.disk.remove(path);
-                return Err(failed);
-            }
+            let (disk, path) = (&*self.space.disk, &spare.path);
+            zero(spare.file.as_mut(), spare.size, size, &AtomicBool::new(false))
+                .file_context(disk, "extend", path)
+                .inspect_err(|_| drop(disk.remove(path)))?;
             spare.size = size;
         }
         Ok(spare)
@@ -162,14 +130,17 @@ impl Drop for Spares {
 }
 
 fn create_spare(
-    disk: &dyn Disk,
-    path: PathBuf,
+    space: &SpaceMonitor,
+    name: &str,
     size: u64,
     stop: &AtomicBool,
-    space: &SpaceMonitor,
 ) -> Result<Spare, FileFailure> {
-    let made = create_zeroed_file(disk, &path, size, stop);
-    match made {
+    let (disk, path) = (&*space.disk, space.dir.join(name));
+    let created = disk.open(&path, OpenMode::Create).file_context(disk, "make", &path);
+    let zeroed = created.and_then(|mut file| {
+        zero(file.as_mut(), 0, size, stop).file_context(disk, "allocate", &path).map(|()| file)
+    });
+    match zeroed {
         Ok(file) => {
             space.mark_available();
             Ok(Spare { path, file, size })
@@ -183,17 +154,6 @@ fn create_spare(
             Err(failed)
         }
     }
-}
-
-fn create_zeroed_file(
-    disk: &dyn Disk,
-    path: &Path,
-    size: u64,
-    stop: &AtomicBool,
-) -> Result<Box<dyn DiskFile>, FileFailure> {
-    let mut file = disk.open(path, OpenMode::Create).file_context(disk, "make", path)?;
-    zero(file.as_mut(), 0, size, stop).file_context(disk, "allocate", path)?;
-    Ok(file)
 }
 
 /// Zeroes a range in chunks with periodic syncs, so that a 64 MiB flush does not delay the writer's small syncs.

@@ -6,12 +6,11 @@ mod mend;
 mod model;
 mod space;
 
-use std::future::Future;
 use std::path::Path;
 use std::sync::Mutex;
 
 use super::*;
-use crate::disk::{RealDisk, SimDisk};
+use crate::disk::{Keep, RealDisk, SimDisk};
 use crate::spawn::TokioSpawn;
 
 /// Kind of the state record that these tests write at the start of each segment.
@@ -41,6 +40,28 @@ fn open(
     SegmentedLog::open(Arc::new(disk.clone()), DIR, settings.clone(), task_writer_mode())
 }
 
+/// Opens the log in a new process, and returns the recovered records.
+fn recover_records(
+    disk: &SimDisk,
+    settings: &Settings,
+) -> Result<Vec<SegmentRecord>, SegmentOpenError> {
+    block_on(async { open(&disk.restarted(), settings).map(|(_, records)| records) })
+}
+
+/// Cuts the power, and returns the ids of the records that survive.
+fn ids_after_power_failure(disk: &SimDisk, settings: &Settings) -> Vec<u32> {
+    disk.crash(Keep::Nothing);
+    ids(&recover_records(disk, settings).unwrap())
+}
+
+/// Appends a record, and returns once its batch is written but not yet synced.
+async fn append_unsynced(log: &SegmentedLog, disk: &SimDisk, body: Vec<u8>) {
+    log.append(1, |buf| buf.extend(body), Some(Box::new(drop)));
+    while disk.pending() == 0 {
+        tokio::task::yield_now().await;
+    }
+}
+
 /// Returns a record body that encodes `id`. Every third body is mostly zeros.
 fn body(id: u32, len: usize) -> Vec<u8> {
     let mut body = vec![if id.is_multiple_of(3) { 0 } else { id as u8 | 1 }; len.max(4)];
@@ -58,39 +79,37 @@ fn ids(records: &[SegmentRecord]) -> Vec<u32> {
     .collect()
 }
 
-#[test]
-fn partial_replay_verifies_older_segments_on_first_read() {
-    block_on(async {
-        let disk = SimDisk::new();
-        let all = settings(SyncMode::default(), 16 << 10);
-        let (log, _) = open(&disk, &all).unwrap();
-        for id in 0..200 {
-            log.append_durable(1, &body(id, 600)).await.unwrap();
-        }
-        let last = log.current_segment();
-        assert!(last > 4);
-        log.close().await.unwrap();
-        let newest = Settings { replay: Replay::Newest, ..all.clone() };
-        let (log, records) = open(&disk, &newest).unwrap();
-        let whole = |record: &&SegmentRecord| record.at.segment + 1 >= last;
-        let (new, old): (Vec<_>, Vec<_>) = records.iter().partition(whole);
-        assert_eq!(old.iter().filter(|r| r.kind != STATE_KIND).count() as u64, last - 1);
-        assert_eq!(ids(&records).last(), Some(&199));
-        let read = log.read(LogOffset::default(), usize::MAX).unwrap();
-        assert_eq!(ids(&read), Vec::from_iter(0..200));
-        assert!(new.iter().all(|record| read.contains(record)));
-        log.append_durable(1, &body(200, 5)).await.unwrap();
-        log.close().await.unwrap();
+#[tokio::test(start_paused = true)]
+async fn partial_replay_verifies_older_segments_on_first_read() {
+    let disk = SimDisk::new();
+    let all = settings(SyncMode::default(), 16 << 10);
+    let (log, _) = open(&disk, &all).unwrap();
+    for id in 0..200 {
+        log.append_durable(1, &body(id, 600)).await.unwrap();
+    }
+    let last = log.current_segment();
+    assert!(last > 4);
+    log.close().await.unwrap();
+    let newest = Settings { replay: Replay::Newest, ..all.clone() };
+    let (log, records) = open(&disk, &newest).unwrap();
+    let whole = |record: &&SegmentRecord| record.at.segment + 1 >= last;
+    let (new, old): (Vec<_>, Vec<_>) = records.iter().partition(whole);
+    assert_eq!(old.iter().filter(|r| r.kind != STATE_KIND).count() as u64, last - 1);
+    assert_eq!(ids(&records).last(), Some(&199));
+    let read = log.read(LogOffset::default(), usize::MAX).unwrap();
+    assert_eq!(ids(&read), Vec::from_iter(0..200));
+    assert!(new.iter().all(|record| read.contains(record)));
+    log.append_durable(1, &body(200, 5)).await.unwrap();
+    log.close().await.unwrap();
 
-        let second = std::path::PathBuf::from(DIR).join(format!("{:020}.seg", 2));
-        disk.corrupt(&second, |bytes| bytes[9_000] ^= 1).unwrap();
-        assert!(matches!(open(&disk, &all), Err(SegmentOpenError::Corrupt { segment: 2, .. })));
-        let (log, _) = open(&disk, &newest).unwrap();
-        let third = LogOffset { segment: 3, offset: 0 };
-        assert!(ids(&log.read(third, usize::MAX).unwrap()).ends_with(&[199, 200]));
-        let error = log.read(LogOffset::default(), usize::MAX).unwrap_err();
-        assert!(matches!(error, SegmentReadError::Corrupt { segment: 2, .. }), "{error}");
-    });
+    let second = std::path::PathBuf::from(DIR).join(format!("{:020}.seg", 2));
+    disk.corrupt(&second, |bytes| bytes[9_000] ^= 1).unwrap();
+    assert!(matches!(open(&disk, &all), Err(SegmentOpenError::Corrupt { segment: 2, .. })));
+    let (log, _) = open(&disk, &newest).unwrap();
+    let third = LogOffset { segment: 3, offset: 0 };
+    assert!(ids(&log.read(third, usize::MAX).unwrap()).ends_with(&[199, 200]));
+    let error = log.read(LogOffset::default(), usize::MAX).unwrap_err();
+    assert!(matches!(error, SegmentReadError::Corrupt { segment: 2, .. }), "{error}");
 }
 
 const MODES: [SyncMode; 2] = [SyncMode::FdataSync, SyncMode::Direct];
@@ -168,7 +187,7 @@ async fn log_can_be_reopened_in_another_sync_mode() {
         if round % 3 == 0 {
             log.close().await.unwrap();
         }
-        disk.crash(crate::disk::Keep::Nothing);
+        disk.crash(Keep::Nothing);
         disk = disk.restarted();
     }
 }
@@ -232,13 +251,8 @@ async fn a_record_larger_than_a_segment_gets_a_larger_file() {
     for sync in MODES {
         let dir = format!("{sync:?}");
         let open = || {
-            SegmentedLog::open(
-                Arc::new(disk.clone()),
-                &dir,
-                settings(sync, 4096),
-                task_writer_mode(),
-            )
-            .unwrap()
+            let (disk, settings) = (Arc::new(disk.clone()), settings(sync, 4096));
+            SegmentedLog::open(disk, &dir, settings, task_writer_mode()).unwrap()
         };
         let (log, _) = open();
         for id in 0..4 {

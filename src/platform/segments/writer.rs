@@ -6,12 +6,12 @@ use std::sync::Arc;
 use super::error::{FileFailure, IoContext, SYNC};
 use super::format::{
     BATCH_OVERHEAD, BEGIN, BEGIN_SIZE, BatchBegin, END, FORMAT, HEADER_BYTES, MARK, MAX_KIND,
-    Owner, RECORD_OVERHEAD, SegmentHeader, declared_size, file_name, push_record,
+    RECORD_OVERHEAD, SegmentHeader, declared_size, file_name, push_record,
 };
-use super::recover::{LastSegment, Recovered, Segment};
+use super::recover::{ActiveSegment, Recovered, Segment};
 use super::spare::Spares;
-use super::{LogOffset, MAX_RECORD_BYTES, SegmentStartHook, Settings};
-use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, OpenMode, SyncMode};
+use super::{LogOffset, MAX_RECORD_BYTES, Settings};
+use crate::disk::{BLOCK, Disk, DiskLock, OpenMode, SyncMode};
 
 /// Maximum bytes of records per batch, unless a single record is larger. Bounds the latency of the appends queued
 /// behind it.
@@ -33,15 +33,10 @@ impl BatchBuffer {
 pub struct SegmentWriter {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    owner: Owner,
-    sync: SyncMode,
-    segment_bytes: u64,
-    at_segment_start: Option<SegmentStartHook>,
+    settings: Settings,
     spares: Spares,
     active: ActiveSegment,
     next_batch: u64,
-    /// Whether the last batch is empty, so that no seal needs to be written.
-    sealed: bool,
     /// Records of the batch being built. `starts` holds their offsets in this buffer.
     records: BatchBuffer,
     starts: Vec<usize>,
@@ -51,14 +46,6 @@ pub struct SegmentWriter {
     pending_retry: Option<(usize, Vec<LogOffset>)>,
     /// Directory lock, held for as long as the writer may write.
     _lock: Box<dyn DiskLock>,
-}
-
-struct ActiveSegment {
-    header: SegmentHeader,
-    file: Box<dyn DiskFile>,
-    /// Offset at which the next batch is written.
-    next: u64,
-    has_records: bool,
 }
 
 impl ActiveSegment {
@@ -84,46 +71,30 @@ impl SegmentWriter {
     pub fn new(
         recovered: Recovered,
         settings: Settings,
-        spares: Spares,
+        mut spares: Spares,
     ) -> Result<(Self, Option<Segment>), FileFailure> {
         let Recovered { disk, dir, lock, last, next_batch, .. } = recovered;
         let is_new = last.is_none();
-        let mut spares = spares;
-        let (active, sealed) = match last {
-            Some(last) => {
-                let LastSegment { header, file, next, has_records, sealed } = last;
-                (ActiveSegment { header, file, next, has_records }, sealed)
-            }
-            None => {
-                let place = SegmentFactory { disk: &disk, dir: &dir, owner: settings.owner };
-                let active = place.activate(0, 0, 0, settings.sync, &mut spares)?;
-                (active, true)
-            }
+        let active = match last {
+            Some(last) => last,
+            None => create_segment(&mut spares, &settings, 0, 0, 0)?,
         };
-        let first = Segment {
-            size: active.header.size,
-            end: active.next,
-            is_checked: true,
-            has_records: false,
-        };
+        let (size, end) = (active.header.size, active.next);
+        let first = Segment { size, end, is_checked: true, has_records: false };
         let mut writer = Self {
             disk,
             dir,
-            owner: settings.owner,
-            sync: settings.sync,
-            segment_bytes: settings.segment_bytes,
-            at_segment_start: settings.at_segment_start,
             spares,
             active,
             next_batch,
-            sealed,
             records: BatchBuffer { bytes: Vec::new(), version: settings.record_version },
+            settings,
             starts: Vec::new(),
             buf: Vec::new(),
             pending_retry: None,
             _lock: lock,
         };
-        if !is_new && writer.sync == SyncMode::Direct {
+        if !is_new && writer.settings.sync == SyncMode::Direct {
             writer.enable_direct_io()?;
         }
         Ok((writer, is_new.then_some(first)))
@@ -135,8 +106,8 @@ impl SegmentWriter {
 
     /// Returns the maximum bytes of records to pass to one `write` call.
     pub fn batch_bytes(&self) -> usize {
-        let overhead = first_batch_offset(self.sync) as usize + BATCH_OVERHEAD;
-        let segment = usize::try_from(self.segment_bytes).unwrap_or(usize::MAX);
+        let overhead = first_batch_offset(self.settings.sync) as usize + BATCH_OVERHEAD;
+        let segment = usize::try_from(self.settings.segment_bytes).unwrap_or(usize::MAX);
         MAX_BATCH_BYTES.min(segment.saturating_sub(overhead)).max(1)
     }
 
@@ -154,7 +125,7 @@ impl SegmentWriter {
     ) -> Result<Option<WrittenBatch>, FileFailure> {
         if let Some((size, offsets)) = self.pending_retry.take() {
             let written = self.put_batch(size, offsets)?;
-            self.spares.mark_space_available();
+            self.spares.space.mark_available();
             return Ok(Some(written));
         }
         self.records.bytes.clear();
@@ -169,18 +140,20 @@ impl SegmentWriter {
         let mut owner_state = BatchBuffer { bytes: Vec::new(), version: self.records.version };
         let own = BATCH_OVERHEAD + self.records.bytes.len();
         let full = !self.fits(own);
-        if let Some(restate) = &self.at_segment_start
+        if let Some(restate) = &self.settings.at_segment_start
             && (full || self.active.needs_owner_state())
         {
             restate(&mut owner_state);
         }
         let size = own + owner_state.bytes.len();
         if full || !self.fits(size) {
-            self.roll(size)?;
+            let segment = self.active.header.segment + 1;
+            self.active =
+                create_segment(&mut self.spares, &self.settings, segment, self.next_batch, size)?;
         }
         let padded = self.active.file.mode() == SyncMode::Direct;
         self.assemble(&owner_state.bytes, padded);
-        self.sealed = false;
+        self.active.sealed = false;
         let first = self.active.next + (BEGIN_SIZE + owner_state.bytes.len()) as u64;
         let segment = self.active.header.segment;
         let place = |start: &usize| LogOffset { segment, offset: first + *start as u64 };
@@ -210,7 +183,7 @@ impl SegmentWriter {
     /// Makes a written batch durable and advances the write position.
     pub fn sync(&mut self, written: &WrittenBatch) -> Result<(), FileFailure> {
         let path = self.path();
-        self.active.file.sync_data().file_context(self.disk.as_ref(), SYNC, &path)?;
+        self.active.file.sync_data().file_context(&*self.disk, SYNC, &path)?;
         self.active.next = written.next;
         self.next_batch += 1;
         Ok(())
@@ -219,13 +192,13 @@ impl SegmentWriter {
     /// Appends an empty batch if it fits, so that recovery cannot mistake corruption of the last batch for a torn
     /// write.
     pub fn seal(&mut self) -> Result<(), FileFailure> {
-        if self.sealed || !self.fits(BATCH_OVERHEAD) {
+        if self.active.sealed || !self.fits(BATCH_OVERHEAD) {
             return Ok(());
         }
         self.records.bytes.clear();
         self.assemble(&[], self.active.file.mode() == SyncMode::Direct);
         let written = self.put(BATCH_OVERHEAD, Vec::new())?;
-        self.sealed = true;
+        self.active.sealed = true;
         self.sync(&written)
     }
 
@@ -233,11 +206,8 @@ impl SegmentWriter {
     /// batch is written first if needed.
     fn enable_direct_io(&mut self) -> Result<(), FileFailure> {
         let path = self.path();
-        let direct = self.disk.open(&path, OpenMode::Direct).file_context(
-            self.disk.as_ref(),
-            "open",
-            &path,
-        )?;
+        let disk = &*self.disk;
+        let direct = disk.open(&path, OpenMode::Direct).file_context(disk, "open", &path)?;
         if direct.mode() == SyncMode::FdataSync {
             return Ok(());
         }
@@ -267,14 +237,6 @@ impl SegmentWriter {
         end <= self.active.header.size
     }
 
-    fn roll(&mut self, batch: usize) -> Result<(), FileFailure> {
-        let place = SegmentFactory { disk: &self.disk, dir: &self.dir, owner: self.owner };
-        let segment = self.active.header.segment + 1;
-        self.active =
-            place.activate(segment, self.next_batch, batch, self.sync, &mut self.spares)?;
-        Ok(())
-    }
-
     /// Encodes the next batch into `buf`, with checksums for its offset in the segment.
     fn assemble(&mut self, owner_state: &[u8], padded: bool) {
         let bytes = BATCH_OVERHEAD + owner_state.len() + self.records.bytes.len();
@@ -302,11 +264,7 @@ impl SegmentWriter {
     fn put(&mut self, size: usize, offsets: Vec<LogOffset>) -> Result<WrittenBatch, FileFailure> {
         let path = self.path();
         let at = self.active.next;
-        self.active.file.write_at(&self.buf, at).file_context(
-            self.disk.as_ref(),
-            "write",
-            &path,
-        )?;
+        self.active.file.write_at(&self.buf, at).file_context(&*self.disk, "write", &path)?;
         Ok(WrittenBatch {
             segment: self.active.header.segment,
             state: Segment {
@@ -326,47 +284,36 @@ impl SegmentWriter {
     }
 }
 
-/// The disk, directory and owner for which new segments are created.
-struct SegmentFactory<'a> {
-    disk: &'a Arc<dyn Disk>,
-    dir: &'a PathBuf,
-    owner: Owner,
-}
-
-impl SegmentFactory<'_> {
-    /// Turns a spare file into a segment: writes and syncs its header, then renames it.
-    fn activate(
-        &self,
-        segment: u64,
-        first_batch: u64,
-        batch: usize,
-        sync: SyncMode,
-        spares: &mut Spares,
-    ) -> Result<ActiveSegment, FileFailure> {
-        let disk = self.disk.as_ref();
-        let path = self.dir.join(file_name(segment));
-        let start = first_batch_offset(sync);
-        let mut spare = spares.take((u64::from(start) + batch as u64).next_multiple_of(BLOCK))?;
-        let (owner, size) = (self.owner, spare.size);
-        let header = SegmentHeader { format: FORMAT, start, owner, segment, size, first_batch };
-        let file = spare.file.as_mut();
-        let prepared = file.write_at(&header.encode(), 0).and_then(|()| file.sync_data());
-        let prepared = prepared.file_context(disk, "prepare", &spare.path);
-        let named = prepared
-            .and_then(|()| disk.rename(&spare.path, &path).file_context(disk, "name", &path));
-        if let Err(failed) = named {
-            let _ = disk.remove(&spare.path); // The spare's state is unknown; a retry uses a new one.
-            return Err(failed);
-        }
-        disk.sync_dir(self.dir).file_context(disk, SYNC, self.dir)?;
-        let file = match sync {
-            SyncMode::Direct => {
-                disk.open(&path, OpenMode::Direct).file_context(disk, "open", &path)?
-            }
-            SyncMode::FdataSync => spare.file,
-        };
-        Ok(ActiveSegment { header, file, next: u64::from(start), has_records: false })
+/// Turns a spare file into a segment with room for `batch` bytes: writes and syncs its header, then renames it.
+fn create_segment(
+    spares: &mut Spares,
+    settings: &Settings,
+    segment: u64,
+    first_batch: u64,
+    batch: usize,
+) -> Result<ActiveSegment, FileFailure> {
+    let (space, sync) = (spares.space.clone(), settings.sync);
+    let (disk, dir) = (&*space.disk, &space.dir);
+    let path = dir.join(file_name(segment));
+    let start = first_batch_offset(sync);
+    let mut spare = spares.take((u64::from(start) + batch as u64).next_multiple_of(BLOCK))?;
+    let (owner, size) = (settings.owner, spare.size);
+    let header = SegmentHeader { format: FORMAT, start, owner, segment, size, first_batch };
+    let file = spare.file.as_mut();
+    let prepared = file.write_at(&header.encode(), 0).and_then(|()| file.sync_data());
+    let prepared = prepared.file_context(disk, "prepare", &spare.path);
+    let named =
+        prepared.and_then(|()| disk.rename(&spare.path, &path).file_context(disk, "name", &path));
+    if let Err(failed) = named {
+        let _ = disk.remove(&spare.path); // The spare's state is unknown; a retry uses a new one.
+        return Err(failed);
     }
+    disk.sync_dir(dir).file_context(disk, SYNC, dir)?;
+    let file = match sync {
+        SyncMode::Direct => disk.open(&path, OpenMode::Direct).file_context(disk, "open", &path)?,
+        SyncMode::FdataSync => spare.file,
+    };
+    Ok(ActiveSegment { header, file, next: u64::from(start), has_records: false, sealed: true })
 }
 
 /// Returns the offset of a segment's first batch.

@@ -1,6 +1,7 @@
 //! Decodes a file into one YAML value. Handles encodings, byte-order marks and merge keys, and explains common syntax
 //! errors.
 
+use super::InvalidValue;
 use serde::Deserialize as _;
 use serde_yaml_ng::{Deserializer, Value};
 use std::borrow::Cow;
@@ -11,7 +12,7 @@ pub const EXTENSION_KEY_PREFIX: &str = "x-";
 const MERGE_KEY: &str = "<<";
 
 /// Decodes UTF-8 or UTF-16 text, with or without a byte-order mark.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
+pub fn decode(bytes: &[u8]) -> Result<String, InvalidValue> {
     let text = match bytes {
         [0xEF, 0xBB, 0xBF, rest @ ..] => utf8(rest)?,
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
@@ -23,38 +24,39 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
         _ => utf8(bytes)?,
     };
     match text.find('\0') {
-        Some(at) => Err(format!("is not text: line {} has a zero byte", line_of(&text, at))),
+        Some(at) => Err(format!("is not text: line {} has a zero byte", line_of(&text, at)).into()),
         None => Ok(text),
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, String> {
+fn utf8(bytes: &[u8]) -> Result<String, InvalidValue> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("is neither UTF-8 nor UTF-16 (line {line}): save it as UTF-8")
+        format!("is neither UTF-8 nor UTF-16 (line {line}): save it as UTF-8").into()
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, InvalidValue> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units = pairs.iter().map(|pair| unit(*pair));
     let text: Result<String, _> = char::decode_utf16(units).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("looks like UTF-16 and is damaged: save it as UTF-8".to_owned()),
+        _ => Err("looks like UTF-16 and is damaged: save it as UTF-8".into()),
     }
 }
 
 /// Parses a single YAML document and resolves its merge keys. Syntax errors include the line number.
-pub fn parse(text: &str) -> Result<Value, String> {
+pub fn parse(text: &str) -> Result<Value, InvalidValue> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if let Some((line, char)) = find_non_ascii_indent(text) {
         let code = u32::from(char);
         return Err(format!(
             "line {line} is indented by a character that only looks like a space (U+{code:04X}): \
              write plain spaces"
-        ));
+        )
+        .into());
     }
     let text = &replace_insignificant_tabs(text);
     let mut found = Value::Null;
@@ -65,7 +67,7 @@ pub fn parse(text: &str) -> Result<Value, String> {
             // Ignore empty documents, such as one before the first `---` or after the last.
             (_, Value::Null) => {}
             (Value::Null, _) => found = value,
-            _ => return Err("holds more than one document: split it at the line ---".to_owned()),
+            _ => return Err("holds more than one document: split it at the line ---".into()),
         }
     }
     // Each pass resolves only one level of nested merges.

@@ -1,6 +1,6 @@
 //! Reads the keys that describe market data. `cluster.yaml` and `worker.yaml` share them.
 
-use super::Reader;
+use super::{InvalidValue, Reader};
 use cryptorun_core::model::config::market::{Listing, SymbolMaps, VENUES, normalize_map_entry};
 use cryptorun_core::model::scope::Tier;
 use std::collections::BTreeSet;
@@ -31,11 +31,8 @@ pub fn read_listing(scope: &Reader, tier: Option<Tier>) -> Option<Listing> {
         return None;
     }
     if symbols.len() > SYMBOLS_MAX {
-        scope.problem(
-            "symbols",
-            format!("has {} entries; the limit is {SYMBOLS_MAX}", symbols.len()),
-            "",
-        );
+        let reason = format!("has {} entries; the limit is {SYMBOLS_MAX}", symbols.len());
+        scope.problem("symbols", reason, "");
     }
     if symbols.is_empty() && (quotes || given.count() > 0) {
         scope.problem("symbols", "names no symbol", "[BTC/USD, ETH/USD]");
@@ -52,7 +49,7 @@ pub fn read_symbol_maps(venues: &Reader) -> SymbolMaps {
             let Some(to) = map.string(from).example("USDC").required() else { continue };
             match normalize_map_entry(from, &to) {
                 Ok((from, to)) => drop(maps.entry(venue.to_owned()).or_default().insert(from, to)),
-                Err(reason) => map.problem(from, reason, "USD: USDC"),
+                Err(reason) => map.problem(from, reason.to_string(), "USD: USDC"),
             }
         }
     }
@@ -62,10 +59,10 @@ pub fn read_symbol_maps(venues: &Reader) -> SymbolMaps {
 struct VenueName(&'static str);
 
 impl FromStr for VenueName {
-    type Err = String;
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let known = VENUES.into_iter().find(|venue| venue.eq_ignore_ascii_case(text));
-        known.map(Self).ok_or_else(|| format!("unknown venue; known: {}", VENUES.join(", ")))
+        known.map(Self).ok_or_else(|| format!("unknown venue; known: {}", VENUES.join(", ")).into())
     }
 }

@@ -1,5 +1,6 @@
 //! Parsing and formatting of durations and sizes with units.
 
+use super::InvalidValue;
 use cryptorun_core::types::time::WallTime;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ const SIZES: [(&str, u64); 5] =
     [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
 
 /// Parses a duration such as `500ms`, `60s`, `1.5 h`, `1h30m`, `10 minutes` or `PT10M`.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
     let text = text.trim();
     let iso = text.strip_prefix(['P', 'p']).map(|rest| rest.to_ascii_lowercase());
     let millis = match &iso {
@@ -32,21 +33,21 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a size in bytes, such as `512B`, `64MiB`, `8 GiB` or `8Gi`.
-pub fn parse_size(text: &str) -> Result<u64, String> {
+pub fn parse_size(text: &str) -> Result<u64, InvalidValue> {
     let unit = text.trim().trim_start_matches(|c: char| c.is_ascii_digit() || c == '.').trim();
     if matches!(
         unit.to_ascii_lowercase().as_str(),
         "k" | "m" | "g" | "t" | "kb" | "mb" | "gb" | "tb"
     ) {
         let first = unit[..1].to_ascii_uppercase();
-        return Err(format!("{unit} could mean 1000 or 1024: write {first}iB for 1024"));
+        return Err(format!("{unit} could mean 1000 or 1024: write {first}iB for 1024").into());
     }
     sum_terms(text.trim(), size_unit)
         .ok_or_else(|| "must be a number and one of B, KiB, MiB, GiB, TiB".into())
 }
 
 /// Like [`parse_duration`], but treats a bare number as seconds, as is usual in health checks.
-pub fn parse_seconds(text: &str) -> Result<Duration, String> {
+pub fn parse_seconds(text: &str) -> Result<Duration, InvalidValue> {
     match text.trim().parse::<u32>() {
         Ok(seconds) => Ok(Duration::from_secs(seconds.into())),
         Err(_) => parse_duration(text),
@@ -54,13 +55,13 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a timestamp, a date (as midnight UTC), or a duration that is subtracted from `now`.
-pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime, String> {
+pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime, InvalidValue> {
     let text = text.trim();
     if text.as_bytes().get(4) == Some(&b'-') {
         let wrong_date = |_| format!("'{text}' is not a date like 2025-01-31");
         return match text.len() {
-            ..=10 => WallTime::parse(&format!("{text}T00:00:00Z")).map_err(wrong_date),
-            _ => WallTime::parse(text),
+            ..=10 => Ok(WallTime::parse(&format!("{text}T00:00:00Z")).map_err(wrong_date)?),
+            _ => WallTime::parse(text).map_err(|error| error.to_string().into()),
         };
     }
     let ago = match text {

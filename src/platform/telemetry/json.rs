@@ -10,16 +10,8 @@ use tracing_subscriber::layer::Context;
 
 use crate::clock::{Clock as _, SystemClock};
 
-pub struct JsonLayer<W> {
-    write: W,
-}
-
-impl<W: Fn(Level, &str)> JsonLayer<W> {
-    /// Creates a layer that calls `write` with each event's level and its newline-terminated line.
-    pub fn new(write: W) -> Self {
-        Self { write }
-    }
-}
+/// A layer that calls its function with each event's level and its newline-terminated line.
+pub struct JsonLayer<W>(pub W);
 
 impl<S: Subscriber, W: Fn(Level, &str) + 'static> Layer<S> for JsonLayer<W> {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
@@ -29,7 +21,7 @@ impl<S: Subscriber, W: Fn(Level, &str) + 'static> Layer<S> for JsonLayer<W> {
         fields.put("level", meta.level().as_str().to_ascii_lowercase());
         fields.put("target", meta.target());
         event.record(&mut fields);
-        (self.write)(*meta.level(), &format!("{}\n", Value::Object(fields.0)));
+        (self.0)(*meta.level(), &format!("{}\n", Value::Object(fields.0)));
     }
 }
 

@@ -1,8 +1,9 @@
 //! Rate limiting per log statement. Debug and trace lines are not limited.
 
+use crate::lock;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
@@ -35,13 +36,13 @@ impl RepeatLimiter {
     }
 
     fn end_windows(&self, now: Instant) -> Vec<(u64, String)> {
-        let mut windows = self.windows();
+        let mut windows = lock(&self.0);
         let ended = windows.extract_if(.., |_, it| now.duration_since(it.start) >= WINDOW);
         ended.map(|(_, it)| (it.suppressed, it.last_suppressed)).filter(|it| it.0 > 0).collect()
     }
 
     fn admits(&self, statement: &'static str, values: String) -> bool {
-        let mut windows = self.windows();
+        let mut windows = lock(&self.0);
         let window = windows.entry(statement).or_insert_with(|| Window {
             start: Instant::now(),
             written: BTreeMap::new(),
@@ -57,10 +58,6 @@ impl RepeatLimiter {
             (window.suppressed, window.last_suppressed) = (window.suppressed + 1, values);
         }
         is_admitted
-    }
-
-    fn windows(&self) -> MutexGuard<'_, BTreeMap<&'static str, Window>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -42,7 +42,7 @@ impl TlsStore {
     /// Signs a checkpoint. Returns `None` if the key cannot sign with any supported scheme.
     pub fn sign(&self, checkpoint: Checkpoint) -> Option<Signed> {
         let material = self.current.load();
-        let own = material.own();
+        let own = &material.own;
         let schemes: Vec<SignatureScheme> =
             algorithms().mapping.iter().map(|(scheme, _)| *scheme).collect();
         let signer = own.key.choose_scheme(&schemes)?;
@@ -77,16 +77,9 @@ pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, SignatureError> {
     let (leaf, rest) = chain.split_first().ok_or_else(|| unread("there is none".to_owned()))?;
     let cert = EndEntityCert::try_from(leaf).map_err(|error| unread(error.to_string()))?;
     let then = UnixTime::since_unix_epoch(Duration::from_millis(signed.checkpoint.at.0));
-    cert.verify_for_usage(
-        algorithms().all,
-        &anchors,
-        rest,
-        then,
-        KeyUsage::client_auth(),
-        None,
-        None,
-    )
-    .map_err(|error| SignatureError::Stranger { path, why: error.to_string() })?;
+    let usage = KeyUsage::client_auth();
+    cert.verify_for_usage(algorithms().all, &anchors, rest, then, usage, None, None)
+        .map_err(|error| SignatureError::Stranger { path, why: error.to_string() })?;
     let id = spiffe_of(leaf).map_err(|error| unread(error.text))?;
     if id.class != Class::Node {
         return Err(SignatureError::NoNode(id.to_string()));

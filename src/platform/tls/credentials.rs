@@ -5,21 +5,21 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
-use x509_parser::extensions::GeneralName;
+use std::sync::Mutex;
 
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
     CertificateSeen, Credentials, Expiry, Presented, RevocationList, TrustedAuthority,
 };
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use x509_parser::extensions::{AuthorityKeyIdentifier, ParsedExtension};
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{
     ASN1Time, CertificateRevocationList, FromDer, X509Certificate, X509Extension,
 };
 
 use super::TlsStore;
+use crate::clock::{Clock as _, SystemClock};
+use crate::lock;
 
 /// Maximum peers remembered. The least recently seen peer is evicted first.
 const PEERS_MAX: usize = 1024;
@@ -36,8 +36,8 @@ impl PeerCertificates {
     /// Records a peer's certificate after a successful handshake, as client or server.
     pub fn record(&self, id: String, leaf: &CertificateDer<'_>) {
         let Some(certificate) = certificate(leaf) else { return };
-        let at = now();
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = SystemClock.wall();
+        let mut known = lock(&self.0);
         if known.len() >= PEERS_MAX
             && !known.contains_key(&id)
             && let Some(oldest) = known.values().min_by_key(|p| p.at).map(|p| p.id.clone())
@@ -48,7 +48,7 @@ impl PeerCertificates {
     }
 
     fn list(&self) -> Vec<Presented> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        lock(&self.0).values().cloned().collect()
     }
 }
 
@@ -63,11 +63,11 @@ impl TlsStore {
         };
         Credentials {
             process: material.id.to_string(),
-            wall: now(),
+            wall: SystemClock.wall(),
             presents: material.leaf().and_then(certificate).unwrap_or_else(unreadable),
             trusts: material.trusted.iter().filter_map(authority).collect(),
             revocations: material.crls.iter().filter_map(revocations).collect(),
-            not_taken: self.attempt().error.clone(),
+            not_taken: lock(&self.attempt).error.clone(),
             peers: self.peers.list(),
             expiries: self.expiries(),
         }
@@ -78,13 +78,10 @@ impl TlsStore {
         let material = self.current.load();
         let of = |kind: &str, der: &CertificateDer<'_>| {
             let (_, parsed) = X509Certificate::from_der(der).ok()?;
-            Some(Expiry::new(
-                kind,
-                wall(parsed.validity().not_before),
-                wall(parsed.validity().not_after),
-            ))
+            let validity = parsed.validity();
+            Some(Expiry::new(kind, wall(validity.not_before), wall(validity.not_after)))
         };
-        let intermediates = material.own().cert.iter().skip(1).filter(|der| is_ca(der));
+        let intermediates = material.own.cert.iter().skip(1).filter(|der| is_ca(der));
         let authorities =
             material.trusted.iter().chain(intermediates).filter_map(|der| of("ca", der));
         // A CA's newest list replaces its older ones.
@@ -105,7 +102,7 @@ impl TlsStore {
 
     /// Returns a warning for each credential that is due for renewal.
     pub fn expiry_warnings(&self) -> Vec<String> {
-        self.expiries().iter().filter_map(|expiry| expiry.warning(now())).collect()
+        self.expiries().iter().filter_map(|expiry| expiry.warning(SystemClock.wall())).collect()
     }
 
     /// Returns the DNS names and IP addresses in this process's certificate.
@@ -154,32 +151,23 @@ fn revocations(list: &CertificateRevocationListDer<'static>) -> Option<Revocatio
 /// Returns the abbreviated key identifier of the issuing CA.
 fn issuer_key_id(extensions: &[X509Extension<'_>]) -> String {
     let key = extensions.iter().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::AuthorityKeyIdentifier(AuthorityKeyIdentifier {
-            key_identifier: Some(id),
-            ..
-        }) => Some(short_key_id(id.0)),
+        ParsedExtension::AuthorityKeyIdentifier(id) => {
+            Some(short_key_id(id.key_identifier.as_ref()?.0))
+        }
         _ => None,
     });
     key.unwrap_or_else(|| UNKNOWN_ID.to_owned())
 }
 
 fn short_key_id(key: &[u8]) -> String {
-    let mut text = hex(key);
-    text.truncate(KEY_DIGITS);
-    text
+    hex(key).chars().take(KEY_DIGITS).collect()
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns the system time, which rustls also uses to check validity periods.
-pub(super) fn now() -> WallTime {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
-}
-
-fn wall(at: ASN1Time) -> WallTime {
+pub(super) fn wall(at: ASN1Time) -> WallTime {
     WallTime(u64::try_from(at.timestamp()).unwrap_or(0).saturating_mul(1000))
 }
 

@@ -18,7 +18,7 @@ use crate::net::Peer;
 
 use super::material::Material;
 use super::verify::{find_rustls, not_after_unix_s, serial_of};
-use super::{ClientTls, Mismatch, Reason, ServerTls, TlsError, error_chain, spiffe_of};
+use super::{ClientTls, Reason, ServerTls, TlsError, error_chain, spiffe_of};
 
 /// How long a rejected client has to read the TLS alert. A transoceanic round trip takes 0.3 s.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,10 +74,8 @@ impl ClientTls {
     /// Connects to `host:port`, trying each of its addresses, and verifies the server's identity.
     #[boxed]
     pub async fn dial(&self, endpoint: &str, within: Duration) -> Result<TlsIo, DialError> {
-        match tokio::time::timeout(within, self.connect(endpoint, within)).await {
-            Ok(done) => done,
-            Err(_) => Err(DialError::Timeout { endpoint: endpoint.to_owned(), within }),
-        }
+        let connected = tokio::time::timeout(within, self.connect(endpoint, within)).await;
+        connected.map_err(|_| DialError::Timeout { endpoint: endpoint.to_owned(), within })?
     }
 
     async fn connect(&self, endpoint: &str, within: Duration) -> Result<TlsIo, DialError> {
@@ -192,18 +190,10 @@ impl ServerTls {
         if let Ok(true) = timeout_at(deadline, closed_without_data(&stream)).await {
             return None;
         }
-        let built = match self.config() {
-            Ok(built) => built,
-            Err(error) => {
-                refusals.note(Reason::Other, addr, &error_chain(&error));
-                return None;
-            }
-        };
+        let reject = |detail: String| refusals.note(Reason::Other, addr, &detail);
+        let built = self.config().map_err(|error| reject(error_chain(&error))).ok()?;
         let acceptor = TlsAcceptor::from(Arc::clone(&built.config));
-        if let Err(error) = stream.set_nodelay(true) {
-            refusals.note(Reason::Other, addr, &error.to_string());
-            return None;
-        }
+        stream.set_nodelay(true).map_err(|error| reject(error.to_string())).ok()?;
         let handshake = acceptor.accept(stream).into_fallible();
         let stream = match timeout_at(deadline, handshake).await {
             Ok(Ok(stream)) => stream,
@@ -219,24 +209,15 @@ impl ServerTls {
             }
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-        let read = chain
-            .first()
-            .map(|leaf| Ok((spiffe_of(leaf)?, not_after_unix_s(leaf)?, serial_of(leaf))));
-        match read {
-            Some(Ok::<_, Mismatch>((id, not_after_unix_s, serial))) => {
-                if let Some(leaf) = chain.first() {
-                    self.store.peers.record(id.to_string(), leaf);
-                }
-                let peer = Peer { addr, id: Arc::new(id), serial: serial.map(Arc::from) };
-                let verified_with = Arc::clone(&built.from);
-                Some(Accepted { stream, peer, chain, not_after_unix_s, verified_with })
-            }
+        let parse = |leaf| Some((leaf, spiffe_of(leaf).ok()?, not_after_unix_s(leaf).ok()?));
+        let Some((leaf, id, not_after_unix_s)) = chain.first().and_then(parse) else {
             // Should be unreachable: the verifier has already parsed this leaf.
-            _ => {
-                refusals.note(Reason::NoCertificate, addr, "no identity after the handshake");
-                None
-            }
-        }
+            refusals.note(Reason::NoCertificate, addr, "no identity after the handshake");
+            return None;
+        };
+        self.store.peers.record(id.to_string(), leaf);
+        let peer = Peer { addr, id: Arc::new(id), serial: serial_of(leaf).map(Arc::from) };
+        Some(Accepted { stream, peer, chain, not_after_unix_s, verified_with: built.from.clone() })
     }
 
     /// Counts the rejection of an authenticated peer that has reached its connection limit.
@@ -253,12 +234,10 @@ impl ServerTls {
     /// Verifies a connected peer against the current credentials and time. A failure is counted as a rejection.
     pub(crate) fn is_still_trusted(&self, peer: &Peer, chain: &[CertificateDer<'_>]) -> bool {
         let material = self.store.current.load();
-        match material.recheck(chain, &self.expect, &self.store.refusals) {
-            Ok(()) => true,
-            Err(error) => {
-                self.store.refusals.note(Reason::of(&error), peer.addr, &error_chain(&error));
-                false
-            }
-        }
+        let refusals = &self.store.refusals;
+        let checked = material.recheck(chain, &self.expect, refusals);
+        checked
+            .map_err(|error| refusals.note(Reason::of(&error), peer.addr, &error_chain(&error)))
+            .is_ok()
     }
 }

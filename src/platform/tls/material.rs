@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::{Resumption, VerifierBuilderError, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -67,19 +67,16 @@ pub(super) struct Fingerprint(Vec<Option<(u64, u64, i64, i64)>>);
 impl Fingerprint {
     pub fn of(files: &TlsFiles) -> Self {
         let paths = [&files.cert, &files.key, &files.ca].into_iter().chain(&files.crl);
-        Self(
-            paths
-                .map(|path| std::fs::metadata(path).ok())
-                .map(|meta| meta.map(|m| (m.ino(), m.len(), m.mtime(), m.mtime_nsec())))
-                .collect(),
-        )
+        let state = |m: std::fs::Metadata| (m.ino(), m.len(), m.mtime(), m.mtime_nsec());
+        Self(paths.map(|path| path.metadata().ok().map(state)).collect())
     }
 }
 
 pub(super) struct Material {
     pub id: SpiffeId,
     pub not_after_unix_s: u64,
-    own: Arc<CertifiedKey>,
+    /// This process's certificate chain and key.
+    pub own: Arc<CertifiedKey>,
     /// The CA certificates from which `roots` was built.
     pub trusted: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
@@ -112,9 +109,8 @@ impl Material {
         }
         let mut roots = RootCertStore::empty();
         for root in &trusted {
-            roots
-                .add(root.clone())
-                .map_err(|source| TlsError::Root { path: files.ca.clone(), source })?;
+            let unusable = |source| TlsError::Root { path: files.ca.clone(), source };
+            roots.add(root.clone()).map_err(unusable)?;
         }
         if let Some(name) = duplicate_ca_name(&trusted).filter(|_| !crls.is_empty()) {
             return Err(TlsError::SameName { path: files.ca.clone(), name });
@@ -139,11 +135,6 @@ impl Material {
         Ok(material)
     }
 
-    /// Returns this process's certificate chain and key.
-    pub fn own(&self) -> &CertifiedKey {
-        &self.own
-    }
-
     /// Returns this process's own certificate.
     pub fn leaf(&self) -> Option<&CertificateDer<'static>> {
         self.own.cert.first()
@@ -152,8 +143,7 @@ impl Material {
     /// Verifies this process's own chain. Peers would also reject a bad chain, but the error is more useful on the host
     /// where it must be fixed.
     fn check_own_chain(&self) -> Result<(), TlsError> {
-        let (leaf, rest) = self.own.cert.split_first().unzip();
-        let (Some(leaf), Some(rest)) = (leaf, rest) else { return Ok(()) };
+        let Some((leaf, rest)) = self.own.cert.split_first() else { return Ok(()) };
         let now = UnixTime::now();
         let mut found = Ok(());
         for verifier in self.chain_verifiers()? {
@@ -167,15 +157,10 @@ impl Material {
                 verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, rest, now, algorithms)
             });
         }
+        let Self { own, id, files, .. } = self;
         found.map_err(|error| TlsError::NotValid {
-            cert: self.files.cert.clone(),
-            why: unusable::explain_certificate_error(
-                &error,
-                &self.own.cert,
-                &self.id,
-                &self.files,
-                now,
-            ),
+            cert: files.cert.clone(),
+            why: unusable::explain_certificate_error(&error, &own.cert, id, files, now),
         })
     }
 
@@ -198,9 +183,7 @@ impl Material {
         expect: &Expect,
         refusals: &Arc<Refusals>,
     ) -> Result<(), rustls::Error> {
-        let Some((leaf, rest)) = chain.split_first() else {
-            return Err(rustls::Error::NoCertificatesPresented);
-        };
+        let (leaf, rest) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let verifier = self
             .client_verifier(expect, refusals)
             .map_err(|error| rustls::Error::General(super::error_chain(&error)))?;
@@ -235,7 +218,7 @@ impl Material {
             expect.clone(),
             &self.id.trust_domain,
         )
-        .map_err(|reason| self.crl_error(reason))?;
+        .map_err(|error| self.crl_error(error))?;
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
@@ -266,22 +249,20 @@ impl Material {
     /// one, and a certificate must pass all of them.
     fn chain_verifiers(&self) -> Result<Vec<Arc<dyn ClientCertVerifier>>, TlsError> {
         let verifier = |lists| {
-            let builder = WebPkiClientVerifier::builder_with_provider(
-                Arc::clone(&self.roots),
-                Arc::clone(&self.provider),
-            )
-            .with_crls(lists)
-            // Each list covers one CA, and during a rotation the other CA may not have a list yet.
-            .allow_unknown_revocation_status();
-            builder.build().map_err(|error| self.crl_error(error.to_string()))
+            WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
+                .with_crls(lists)
+                // Each list covers one CA, and during a rotation the other CA may not have a list yet.
+                .allow_unknown_revocation_status()
+                .build()
+                .map_err(|error| self.crl_error(error))
         };
         crl_layers(&self.crls).into_iter().map(verifier).collect()
     }
 
-    fn crl_error(&self, reason: String) -> TlsError {
+    fn crl_error(&self, error: VerifierBuilderError) -> TlsError {
         // The roots were validated on load, so the error must come from a revocation list.
         let path = self.files.crl.clone().unwrap_or_else(|| self.files.ca.clone());
-        TlsError::Crl { path, reason }
+        TlsError::Crl { path, reason: error.to_string() }
     }
 }
 

@@ -3,8 +3,8 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rustls::CertificateError;
@@ -16,6 +16,7 @@ use tracing::warn;
 use super::verify::{find_rustls, serial_of, spiffe_of};
 use super::{Mismatch, error_chain};
 use crate::identity::SpiffeId;
+use crate::lock;
 
 /// Minimum interval between log lines for each reason, because scanners and misconfigured clients retry constantly.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -127,12 +128,8 @@ impl DeniedLogin {
 
 impl fmt::Display for DeniedLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}: certificate {}",
-            self.reason.as_str(),
-            self.serial.as_deref().unwrap_or("?")
-        )?;
+        let serial = self.serial.as_deref().unwrap_or("?");
+        write!(f, "{}: certificate {serial}", self.reason.as_str())?;
         match &self.id {
             Some(id) => write!(f, " of {id}: {}", self.detail),
             None => write!(f, ": {}", self.detail),
@@ -164,13 +161,12 @@ impl Refusals {
     /// Subscribes to denied logins, replacing any previous subscriber.
     pub fn logins(&self) -> mpsc::Receiver<DeniedLogin> {
         let (sender, receiver) = mpsc::channel(DENIED_LOGINS_QUEUE_MAX);
-        *self.logins.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *lock(&self.logins) = Some(sender);
         receiver
     }
 
     pub(super) fn record_denial(&self, login: DeniedLogin) {
-        let logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(logins) = &*logins {
+        if let Some(logins) = &*lock(&self.logins) {
             let _ = logins.try_send(login); // During a flood, denials are only counted and logged.
         }
     }
@@ -178,7 +174,7 @@ impl Refusals {
     /// Counts a rejection, and logs it with `detail` unless rate limited.
     pub fn note(&self, reason: Reason, peer: SocketAddr, detail: &str) {
         self.counts[reason as usize].fetch_add(1, Ordering::Relaxed);
-        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = lock(&self.log);
         let state = &mut log[reason as usize];
         let now = Instant::now();
         if state.last.is_some_and(|last| now.duration_since(last) < LOG_INTERVAL) {

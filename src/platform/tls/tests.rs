@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::identity::Class;
-use crate::testkit::{CLUSTER, TestPki, id, one_hour_validity};
+use crate::testkit::{CLUSTER, TestPki, id, listen_for_nodes, one_hour_validity};
 
 /// A PKCS#1 key from `openssl genrsa -traditional`. The test issues its certificate.
 const RSA: &str = include_str!("tests/rsa-pkcs1.pem");
@@ -213,18 +213,12 @@ async fn server_revoked_in_a_second_crl_is_rejected() {
     let world = TestPki::new();
     let server = world.leaf(&id(Class::Node, "n1"));
     let store = world.store_with_leaf("n1", &server);
-    let expect = || Expect::nodes(CLUSTER);
-    let listener = crate::listener::MtlsListener::bind(
-        "127.0.0.1:0".parse().unwrap(),
-        store.server(expect(), Protocol::Framed),
-        crate::listener::ListenerLimits::default(),
-    );
-    let listener = listener.await.unwrap();
+    let listener = listen_for_nodes(&store, Default::default()).await;
     let folder = world.write("n2", &world.leaf(&id(Class::Node, "n2")));
     let list = |serials: &[Vec<u8>]| world.authority.revoke(serials, one_hour_validity()).unwrap();
     std::fs::write(folder.join("crl.pem"), list(&[]) + &list(&[server.generate_serial])).unwrap();
     let client = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
-    let client = client.client(expect(), Protocol::Framed);
+    let client = client.client(Expect::nodes(CLUSTER), Protocol::Framed);
     let dialed = client.dial(&listener.addr().to_string(), Duration::from_secs(20)).await;
     assert!(
         matches!(dialed, Err(DialError::Untrusted { reason: Reason::Revoked, .. })),

@@ -11,6 +11,7 @@ use x509_parser::public_key::PublicKey;
 
 use crate::identity::SpiffeId;
 
+use super::credentials::wall;
 use super::{TlsFiles, spiffe_of};
 
 /// Lists the key types that ring supports for signing and verification.
@@ -38,13 +39,13 @@ pub fn explain_certificate_error(
             let Some(cert) = parsed.iter().find(ended) else { return error.to_string() };
             let until = cert.validity().not_after;
             let days = (now.as_secs() - seconds(until)) / 86_400;
-            format!("{}expired at {}, {days} days ago: renew it", issuer_prefix(cert), date(until))
+            format!("{}expired at {}, {days} days ago: renew it", issuer_prefix(cert), wall(until))
         }
         Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => {
             let early =
                 |cert: &&X509Certificate<'_>| seconds(cert.validity().not_before) > now.as_secs();
             let Some(cert) = parsed.iter().find(early) else { return error.to_string() };
-            let (from, clock) = (date(cert.validity().not_before), WallTime(now.as_secs() * 1000));
+            let (from, clock) = (wall(cert.validity().not_before), WallTime(now.as_secs() * 1000));
             format!(
                 "{}is not valid before {from}; this machine's clock says {clock}",
                 issuer_prefix(cert)
@@ -134,8 +135,4 @@ fn oid_name(oid: &Oid<'_>) -> String {
 
 fn seconds(at: ASN1Time) -> u64 {
     u64::try_from(at.timestamp()).unwrap_or(0)
-}
-
-fn date(at: ASN1Time) -> WallTime {
-    WallTime(seconds(at).saturating_mul(1000))
 }

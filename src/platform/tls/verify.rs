@@ -4,14 +4,16 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::{
+    VerifierBuilderError, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor,
+};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, CommonState, DigitallySignedStruct, DistinguishedName, OtherError,
-    PeerIncompatible, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, PeerIncompatible,
+    RootCertStore, SignatureScheme,
 };
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -20,11 +22,6 @@ use crate::identity::SpiffeId;
 
 use super::revocation::crl_layers;
 use super::{DeniedLogin, Expect, Mismatch, Reason, Refusals};
-
-/// Returns the peer's identity on an established connection.
-pub fn peer_id(connection: &CommonState) -> Option<SpiffeId> {
-    spiffe_of(connection.peer_certificates()?.first()?).ok()
-}
 
 /// Parses a certificate's identity from its URI name. There must be exactly one such name.
 pub fn spiffe_of(cert: &CertificateDer<'_>) -> Result<SpiffeId, Mismatch> {
@@ -55,7 +52,7 @@ pub(super) fn not_after_unix_s(cert: &CertificateDer<'_>) -> Result<u64, Mismatc
 /// Returns a certificate's serial number in hex.
 pub(super) fn serial_of(cert: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(cert).ok()?;
-    Some(parsed.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect())
+    Some(super::credentials::hex(parsed.raw_serial()))
 }
 
 /// Finds the rustls error in an error's chain of sources.
@@ -176,15 +173,12 @@ impl ServerVerifier {
         provider: &Arc<CryptoProvider>,
         expect: Expect,
         trust_domain: &str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, VerifierBuilderError> {
         let build_verifier = |lists| {
-            let builder = WebPkiServerVerifier::builder_with_provider(
-                Arc::clone(&roots),
-                Arc::clone(provider),
-            )
-            .with_crls(lists)
-            .allow_unknown_revocation_status();
-            builder.build().map_err(|error| error.to_string())
+            WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
+                .with_crls(lists)
+                .allow_unknown_revocation_status()
+                .build()
         };
         let lists = crl_layers(crls).into_iter().filter(|lists| !lists.is_empty());
         let revocation = lists.map(build_verifier).collect::<Result<_, _>>()?;
@@ -199,28 +193,15 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let parsed = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.roots,
-            intermediates,
-            now,
-            algorithms,
-        )
-        .map_err(map_bad_signature_to_unknown_issuer)?;
+        let (roots, algorithms) = (&self.roots, self.algorithms.all);
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
+            .map_err(map_bad_signature_to_unknown_issuer)?;
         for revocation in &self.revocation {
-            let answer = revocation.verify_server_cert(
-                end_entity,
-                intermediates,
-                server_name,
-                ocsp_response,
-                now,
-            );
-            match answer {
+            match revocation.verify_server_cert(end_entity, intermediates, server_name, ocsp, now) {
                 Ok(_) => {}
                 // The chain was verified above, and host names are not used, so ignore a name mismatch.
                 Err(rustls::Error::InvalidCertificate(

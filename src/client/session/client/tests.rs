@@ -15,10 +15,6 @@ use std::collections::VecDeque;
 
 const TOKEN: Token = Token { incarnation: 0, epoch: 4 };
 
-fn worker() -> Participant {
-    Participant::Worker { addresses: WorkerAddresses::default(), instance: 0 }
-}
-
 fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
@@ -75,22 +71,24 @@ impl Control for ScriptedCluster {
             extended,
             withheld: Vec::new(),
         };
-        let json = |value: &dyn erased::Json| Ok((200, value.bytes()));
         if call.method == hyper::Method::DELETE {
-            return json(&serde_json::json!({}));
+            return json(200, &serde_json::json!({}));
         }
         if call.path == "/v1/sessions" {
             let request: OpenSessionRequest = serde_json::from_slice(&call.body).unwrap();
             let boot = u64::from_str_radix(&request.boot, 16).unwrap();
             let session = SessionKey { worker: "w".into(), boot };
-            return json(&SessionOpened {
-                assignment: None,
-                renewed: renewed(session, 0, Vec::new()),
-                timing: Timing::of(Profile::Wan),
-                limits: Limits::default(),
-                directives: Vec::new(),
-                people: Some(PeopleTable { version: 4, ..PeopleTable::default() }),
-            });
+            return json(
+                200,
+                &SessionOpened {
+                    assignment: None,
+                    renewed: renewed(session, 0, Vec::new()),
+                    timing: Timing::of(Profile::Wan),
+                    limits: Limits::default(),
+                    directives: Vec::new(),
+                    people: Some(PeopleTable { version: 4, ..PeopleTable::default() }),
+                },
+            );
         }
         let reaction = self.reactions.lock().unwrap().pop_front();
         let Some(reaction) = reaction else {
@@ -98,7 +96,7 @@ impl Control for ScriptedCluster {
         };
         if call.path.ends_with("/handover") {
             let problem = Problem { status: 409, detail: "no".into(), ..Problem::default() };
-            return Ok((409, problem.bytes()));
+            return json(409, &problem);
         }
         let session = call.path.split('/').nth(3).unwrap().parse().unwrap();
         let request: RenewRequest = serde_json::from_slice(&call.body).unwrap();
@@ -111,22 +109,25 @@ impl Control for ScriptedCluster {
             Reaction::Hang => return std::future::pending().await,
             Reaction::Grant(after) => (after, request.seq),
             Reaction::WrongSeq(after) => (after, request.seq + 7),
-            Reaction::Refuse => return Ok((409, Problem::default().bytes())),
+            Reaction::Refuse => return json(409, &Problem::default()),
             Reaction::Timeout(span) => {
                 self.clock.advance(Duration::from_millis(span));
                 return Err(CallFailed { sent: true, what: "no answer".into() });
             }
         };
         self.clock.advance(Duration::from_millis(after));
-        json(&RenewAnswer {
-            assignment: None,
-            index: 1,
-            wall: WallTime(0),
-            renewed: renewed(session, seq, vec![lease]),
-            directed: None,
-            directives: Vec::new(),
-            people: None,
-        })
+        json(
+            200,
+            &RenewAnswer {
+                assignment: None,
+                index: 1,
+                wall: WallTime(0),
+                renewed: renewed(session, seq, vec![lease]),
+                directed: None,
+                directives: Vec::new(),
+                people: None,
+            },
+        )
     }
 
     async fn directives(&self, _endpoint: usize, _session: &str) -> Option<Events> {
@@ -134,20 +135,9 @@ impl Control for ScriptedCluster {
     }
 }
 
-/// JSON serialization behind a trait object, so that one closure can encode every response type.
-mod erased {
-    pub trait Json {
-        fn bytes(&self) -> bytes::Bytes;
-    }
-
-    impl<T: serde::Serialize> Json for T {
-        fn bytes(&self) -> bytes::Bytes {
-            serde_json::to_vec(self).unwrap().into()
-        }
-    }
+fn json(status: u16, body: &impl serde::Serialize) -> Result<(u16, Bytes), CallFailed> {
+    Ok((status, serde_json::to_vec(body).unwrap().into()))
 }
-
-use erased::Json as _;
 
 struct EmptyReporter;
 
@@ -165,30 +155,29 @@ struct Fixture {
     stop: CancellationToken,
 }
 
+fn start_client(
+    clock: Arc<ManualClock>,
+    control: Arc<dyn Control>,
+) -> (Arc<SessionState>, Arc<SessionClient>, CancellationToken) {
+    let (state, stop) = (SessionState::new(clock.clone()), CancellationToken::new());
+    let (random, disk) = (Arc::new(SeededRandom::new(3)), Arc::new(SimDisk::new()));
+    let platform = Platform { clock, random, spawn: Arc::new(TokioSpawn), disk };
+    let worker = Participant::Worker { addresses: WorkerAddresses::default(), instance: 0 };
+    let (caller, reporter) = (Caller::new(control), Arc::new(EmptyReporter));
+    let client = SessionClient::new(platform, caller, state.clone(), reporter, worker);
+    tokio::spawn(client.clone().run(stop.clone()));
+    (state, client, stop)
+}
+
 /// Runs a session client until the script has ended.
 async fn run_script(reactions: impl IntoIterator<Item = Reaction>) -> Fixture {
     let clock = Arc::new(ManualClock::new(WallTime(0)));
-    let platform = Platform {
-        clock: clock.clone(),
-        random: Arc::new(SeededRandom::new(3)),
-        spawn: Arc::new(TokioSpawn),
-        disk: Arc::new(SimDisk::new()),
-    };
     let script = Arc::new(ScriptedCluster {
         clock: clock.clone(),
         reactions: Mutex::new(reactions.into_iter().collect()),
         calls: Mutex::default(),
     });
-    let state = SessionState::new(clock);
-    let client = SessionClient::new(
-        platform,
-        Caller::new(script.clone()),
-        state.clone(),
-        Arc::new(EmptyReporter),
-        worker(),
-    );
-    let stop = CancellationToken::new();
-    tokio::spawn(client.clone().run(stop.clone()));
+    let (state, client, stop) = start_client(clock, script.clone());
     let fixture = Fixture { script, state, client, stop };
     fixture.finish_script().await;
     fixture
@@ -337,17 +326,7 @@ impl Control for UnreachableCluster {
 #[tokio::test(start_paused = true)]
 async fn failure_to_open_a_session_reports_its_cause() {
     let clock = Arc::new(ManualClock::new(WallTime(0)));
-    let platform = Platform {
-        clock: clock.clone(),
-        random: Arc::new(SeededRandom::new(3)),
-        spawn: Arc::new(TokioSpawn),
-        disk: Arc::new(SimDisk::new()),
-    };
-    let (state, stop) = (SessionState::new(clock), CancellationToken::new());
-    let caller = Caller::new(Arc::new(UnreachableCluster));
-    let client =
-        SessionClient::new(platform, caller, state.clone(), Arc::new(EmptyReporter), worker());
-    tokio::spawn(client.run(stop.clone()));
+    let (state, _client, stop) = start_client(clock, Arc::new(UnreachableCluster));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let why = "node-0:7400 was not asked; node-1:7400 was not asked";
     assert_eq!(state.trouble().as_deref(), Some(why));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::*;
-use crate::disk::{DiskFault, Keep};
+use crate::disk::DiskFault;
 
 /// The writing client's view of the log, against which recovery is checked.
 #[derive(Default)]
@@ -63,19 +63,14 @@ pub fn assert_recovered(
     progress: &WorkloadProgress,
     what: &str,
 ) {
-    let before = match block_on(async { open(disk, settings).map(|(_, records)| ids(&records)) }) {
-        Ok(ids) => ids,
-        Err(error) => panic!("{what}: {error}"),
-    };
+    let before =
+        ids(&recover_records(disk, settings).unwrap_or_else(|error| panic!("{what}: {error}")));
     let from = before.first().copied().unwrap_or(0);
     let to = before.last().map_or(0, |last| last + 1);
     assert_eq!(before, Vec::from_iter(from..to), "{what}");
     assert!(from <= progress.kept_from, "{what}: lost {} to {from}", progress.kept_from);
-    assert!(
-        (progress.acked..=progress.sent).contains(&to),
-        "{what}: {to} of {} acked",
-        progress.acked
-    );
+    let WorkloadProgress { acked, sent, .. } = *progress;
+    assert!((acked..=sent).contains(&to), "{what}: {to} of {acked} acked");
 
     let disk = disk.copy();
     block_on(async {
@@ -84,15 +79,14 @@ pub fn assert_recovered(
         let now = ids(&log.read(LogOffset::default(), usize::MAX).unwrap());
         assert_eq!(now, Vec::from_iter(from..=to), "{what}");
     });
-    disk.crash(Keep::Nothing);
-    let after = block_on(async { open(&disk.restarted(), settings).unwrap().1 });
-    assert_eq!(ids(&after), Vec::from_iter(from..=to), "{what}, then lost what was synced");
+    let after = ids_after_power_failure(&disk, settings);
+    assert_eq!(after, Vec::from_iter(from..=to), "{what}, then lost what was synced");
 }
 
 /// Returns the crash outcomes to test for the disk's pending changes.
 fn crash_outcomes(disk: &SimDisk, torn_at_each: usize) -> Vec<Keep> {
     let mut keeps = vec![Keep::Nothing, Keep::Everything];
-    let len = disk.last_pending_write();
+    let len = disk.last_pending().map_or(0, |(_, bytes)| bytes.len());
     // Large writes are mostly zeros, which look the same wherever they are torn, so sample them.
     let step = if len > 3000 { 509 } else { torn_at_each };
     keeps.extend((0..=len).step_by(step).map(|bytes| Keep::Torn { bytes }));
@@ -115,12 +109,7 @@ fn check_every_crash_point(settings: &Settings) -> usize {
         for keep in crash_outcomes(&disk, 1) {
             let disk = disk.copy();
             disk.crash(keep);
-            assert_recovered(
-                &disk.restarted(),
-                settings,
-                &progress,
-                &format!("change {after}, {keep:?}"),
-            );
+            assert_recovered(&disk, settings, &progress, &format!("change {after}, {keep:?}"));
             points += 1;
         }
     }
@@ -150,24 +139,21 @@ fn a_crash_inside_recovery_changes_nothing() {
             let progress = block_on(async {
                 let (log, _) = open(&disk, &settings).unwrap();
                 log.append_durable(1, &body(0, 300)).await.unwrap();
-                log.append(1, |buf| buf.extend(body(1, 2000)), Some(Box::new(drop)));
-                while disk.pending() == 0 {
-                    tokio::task::yield_now().await;
-                }
+                append_unsynced(&log, &disk, body(1, 2000)).await;
                 WorkloadProgress { sent: 2, acked: 1, kept_from: 0 }
             });
             disk.crash(Keep::Sectors { seed });
             let whole = disk.copy();
-            block_on(async { open(&whole.restarted(), &settings).map(drop) }).unwrap();
+            recover_records(&whole, &settings).unwrap();
             for after in 0..=whole.changes() {
                 let disk = disk.copy();
                 disk.fail_after(after, DiskFault::Io);
-                let _ = block_on(async { open(&disk.restarted(), &settings).map(drop) });
+                let _ = recover_records(&disk, &settings);
                 for keep in crash_outcomes(&disk, 29) {
                     let disk = disk.copy();
                     disk.crash(keep);
                     let what = format!("seed {seed}, change {after}, {keep:?}");
-                    assert_recovered(&disk.restarted(), &settings, &progress, &what);
+                    assert_recovered(&disk, &settings, &progress, &what);
                     tried += 1;
                 }
             }
@@ -182,19 +168,13 @@ fn recovered_records_survive_a_later_power_failure() {
     let settings = settings(SyncMode::FdataSync, 4096);
     block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
-        log.append(1, |buf| buf.extend(body(0, 50)), Some(Box::new(drop)));
-        while disk.pending() == 0 {
-            tokio::task::yield_now().await;
-        }
+        append_unsynced(&log, &disk, body(0, 50)).await;
         // The process stops between write and sync, so the record is only in the page cache.
     });
     disk.kill();
-    let disk = disk.restarted();
-    let found = block_on(async { open(&disk, &settings).unwrap().1 });
+    let found = recover_records(&disk, &settings).unwrap();
     assert_eq!(ids(&found), [0]);
-    disk.crash(Keep::Nothing);
-    let found = block_on(async { open(&disk.restarted(), &settings).unwrap().1 });
-    assert_eq!(ids(&found), [0]);
+    assert_eq!(ids_after_power_failure(&disk, &settings), [0]);
 }
 
 #[test]
@@ -208,44 +188,39 @@ fn recovery_rewrites_data_cached_after_a_failed_sync() {
     });
     disk.heal();
     disk.kill();
-    let disk = disk.restarted();
-    let found = block_on(async { open(&disk, &settings).unwrap().1 });
+    let found = recover_records(&disk, &settings).unwrap();
     assert_eq!(ids(&found), [0], "the record is visible in the page cache");
-    disk.crash(Keep::Nothing);
-    let found = block_on(async { open(&disk.restarted(), &settings).unwrap().1 });
-    assert_eq!(ids(&found), [0], "the recovered record survives a power failure");
+    assert_eq!(
+        ids_after_power_failure(&disk, &settings),
+        [0],
+        "the recovered record survives a power failure"
+    );
 }
 
 #[test]
 fn an_error_is_reported_once_and_stops_the_log() {
-    for fault in [DiskFault::Full, DiskFault::Io] {
-        for after in 0..2 {
-            if fault == DiskFault::Full && after == 0 {
-                continue; // A write to a full disk waits instead of failing.
-            }
-            let disk = SimDisk::new();
-            let settings = settings(SyncMode::FdataSync, 4096);
-            block_on(async {
-                let (log, _) = open(&disk, &settings).unwrap();
-                log.append_durable(1, &body(0, 20)).await.unwrap();
-                log.flush().await.unwrap(); // Let the writer preallocate the next segment.
-                disk.fail_after(after, fault);
-                let error = log.append_durable(1, &body(1, 20)).await.unwrap_err();
-                assert_eq!(error.kind(), fault.kind());
-                disk.heal();
-                let changes = disk.changes();
-                let late = log.append_durable(1, &body(2, 20)).await.unwrap_err();
-                assert_eq!(late.kind(), fault.kind());
-                let failure = log.failed().await;
-                assert_eq!(failure.action, ["write", "sync"][after as usize]);
-                assert_eq!(failure.path, PathBuf::from("log").join(format::file_name(0)));
-                assert!(log.close().await.is_err());
-                assert_eq!(disk.changes(), changes, "nothing is written after an error");
-            });
-            disk.crash(Keep::Nothing);
-            let found = block_on(async { open(&disk.restarted(), &settings).unwrap().1 });
-            assert_eq!(ids(&found), [0]);
-        }
+    // A write to a full disk waits instead of failing, so only its sync is listed.
+    for (fault, after) in [(DiskFault::Full, 1), (DiskFault::Io, 0), (DiskFault::Io, 1)] {
+        let disk = SimDisk::new();
+        let settings = settings(SyncMode::FdataSync, 4096);
+        block_on(async {
+            let (log, _) = open(&disk, &settings).unwrap();
+            log.append_durable(1, &body(0, 20)).await.unwrap();
+            log.flush().await.unwrap(); // Let the writer preallocate the next segment.
+            disk.fail_after(after, fault);
+            let error = log.append_durable(1, &body(1, 20)).await.unwrap_err();
+            assert_eq!(error.kind(), fault.kind());
+            disk.heal();
+            let changes = disk.changes();
+            let late = log.append_durable(1, &body(2, 20)).await.unwrap_err();
+            assert_eq!(late.kind(), fault.kind());
+            let failure = log.failed().await;
+            assert_eq!(failure.action, ["write", "sync"][after as usize]);
+            assert_eq!(failure.path, PathBuf::from("log").join(format::file_name(0)));
+            assert!(log.close().await.is_err());
+            assert_eq!(disk.changes(), changes, "nothing is written after an error");
+        });
+        assert_eq!(ids_after_power_failure(&disk, &settings), [0]);
     }
 }
 

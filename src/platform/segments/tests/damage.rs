@@ -1,8 +1,10 @@
 //! Tests that corruption is detected and reported, never returned as data or mistaken for a torn tail.
 
 use super::*;
-use crate::disk::{DiskFault, Keep};
+use crate::disk::DiskFault;
 use format::{FORMAT, SegmentHeader, file_name};
+
+type OpenResult = Result<Vec<SegmentRecord>, SegmentOpenError>;
 
 /// Writes a log of several segments, closes it if `sealed`, and crashes the disk. Returns the disk, the records and the
 /// start of the last batch of records.
@@ -28,23 +30,17 @@ fn write_log_and_crash(
     });
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
-    let records = block_on(async { open(&disk.copy().restarted(), settings).unwrap().1 });
+    let records = recover_records(&disk.copy(), settings).unwrap();
     (disk, records, last)
 }
 
 /// Corrupts each byte in turn, and passes the result of opening the log to `verdict`.
 fn corrupt_each_byte(
     settings: &Settings,
-    sealed: bool,
-    change: fn(&mut u8, usize),
-    mut verdict: impl FnMut(
-        LogOffset,
-        LogOffset,
-        &[SegmentRecord],
-        Result<Vec<SegmentRecord>, SegmentOpenError>,
-    ),
+    change: fn(u8, usize) -> u8,
+    mut verdict: impl FnMut(LogOffset, LogOffset, &[SegmentRecord], OpenResult),
 ) {
-    let (disk, records, last) = write_log_and_crash(settings, sealed);
+    let (disk, records, last) = write_log_and_crash(settings, false);
     for segment in 0..=last.segment {
         let path = Path::new(DIR).join(file_name(segment));
         let bytes = disk.read(&path).unwrap();
@@ -55,17 +51,11 @@ fn corrupt_each_byte(
                 continue;
             }
             let disk = disk.copy();
-            let mut changed = false;
-            let alter = |bytes: &mut Vec<u8>| {
-                let old = bytes[at];
-                change(&mut bytes[at], at);
-                changed = old != bytes[at];
-            };
-            disk.corrupt(&path, alter).unwrap();
-            if changed {
-                let opened = block_on(async { open(&disk, settings).map(|(_, records)| records) });
+            let changed = change(bytes[at], at);
+            if changed != bytes[at] {
+                disk.corrupt(&path, |bytes| bytes[at] = changed).unwrap();
                 let here = LogOffset { segment, offset: at as u64 };
-                verdict(here, last, &records, opened);
+                verdict(here, last, &records, recover_records(&disk, settings));
             }
         }
     }
@@ -75,33 +65,24 @@ fn corrupt_each_byte(
 fn bit_flip_in_any_record_is_reported_with_its_offset() {
     for (sync, segment) in [(SyncMode::FdataSync, 4096), (SyncMode::Direct, 16 << 10)] {
         let settings = settings(sync, segment);
-        corrupt_each_byte(
-            &settings,
-            false,
-            |byte, at| *byte ^= 1 << (at % 8),
-            |here, _, records, opened| {
-                let used = records.last().map(|last| last.next.offset + 11);
-                let tail = here.segment == records.last().unwrap().at.segment
-                    && here.offset >= used.unwrap();
-                match opened {
-                    Err(SegmentOpenError::Corrupt { segment, offset, .. }) => {
-                        assert!(!tail, "{here:?}");
-                        assert_eq!(segment, here.segment, "{here:?}");
-                        assert!(offset <= here.offset, "{here:?} named as {offset}");
-                        // Except for header errors, the reported offset is within one record (at most 1900 bytes) of
-                        // the corruption.
-                        assert!(offset + 2000 > here.offset || offset == 0, "{here:?} as {offset}");
-                    }
-                    Ok(found) => assert!(
-                        tail && found == records,
-                        "{here:?} was not noticed: {} of {} records",
-                        found.len(),
-                        records.len()
-                    ),
-                    Err(other) => panic!("{here:?}: {other}"),
+        let flip_bit = |byte: u8, at: usize| byte ^ (1 << (at % 8));
+        corrupt_each_byte(&settings, flip_bit, |here, _, records, opened| {
+            let used = records.last().map(|last| last.next.offset + 11);
+            let tail =
+                here.segment == records.last().unwrap().at.segment && here.offset >= used.unwrap();
+            match opened {
+                Err(SegmentOpenError::Corrupt { segment, offset, .. }) => {
+                    assert!(!tail, "{here:?}");
+                    assert_eq!(segment, here.segment, "{here:?}");
+                    assert!(offset <= here.offset, "{here:?} named as {offset}");
+                    // Except for header errors, the reported offset is within one record (at most 1900 bytes) of
+                    // the corruption.
+                    assert!(offset + 2000 > here.offset || offset == 0, "{here:?} as {offset}");
                 }
-            },
-        );
+                Ok(found) => assert!(tail && found == records, "{here:?} was not noticed"),
+                Err(other) => panic!("{here:?}: {other}"),
+            }
+        });
     }
 }
 
@@ -109,21 +90,17 @@ fn bit_flip_in_any_record_is_reported_with_its_offset() {
 fn zeroed_byte_before_the_last_batch_is_corruption() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let mut cut = 0;
-    corrupt_each_byte(
-        &settings,
-        false,
-        |byte, _| *byte = 0,
-        |here, last, records, opened| match opened {
-            Err(SegmentOpenError::Corrupt { segment, .. }) => assert_eq!(segment, here.segment),
-            Ok(found) => {
-                // Only the last batch's three marker bytes can make it look torn when zeroed.
-                assert!(here >= last, "{here:?}");
-                assert_eq!(found, records[..records.len() - 1]);
-                cut += 1;
-            }
-            Err(other) => panic!("{here:?}: {other}"),
-        },
-    );
+    let zero = |_, _| 0;
+    corrupt_each_byte(&settings, zero, |here, last, records, opened| match opened {
+        Err(SegmentOpenError::Corrupt { segment, .. }) => assert_eq!(segment, here.segment),
+        Ok(found) => {
+            // Only the last batch's three marker bytes can make it look torn when zeroed.
+            assert!(here >= last, "{here:?}");
+            assert_eq!(found, records[..records.len() - 1]);
+            cut += 1;
+        }
+        Err(other) => panic!("{here:?}: {other}"),
+    });
     assert_eq!(cut, 3);
 }
 
@@ -135,7 +112,7 @@ fn zeroed_sector_in_a_closed_log_is_corruption() {
     let path = Path::new(DIR).join(file_name(last.segment));
     let sector = (last.offset as usize).next_multiple_of(512);
     disk.corrupt(&path, |bytes| bytes[sector..sector + 512].fill(0)).unwrap();
-    let error = block_on(async { open(&disk, &settings).err().unwrap() });
+    let error = recover_records(&disk, &settings).unwrap_err();
     let SegmentOpenError::Corrupt { segment, offset, .. } = error else { panic!("{error}") };
     assert_eq!(LogOffset { segment, offset }, last);
 }
@@ -150,10 +127,7 @@ fn torn_batch_does_not_reappear_after_later_appends() {
         for id in 0..6 {
             log.append(1, |buf| buf.extend(body(id, 500)), None);
         }
-        log.append(1, |_| (), Some(Box::new(drop)));
-        while disk.pending() == 0 {
-            tokio::task::yield_now().await;
-        }
+        append_unsynced(&log, &disk, Vec::new()).await;
     });
     // Keep all of the batch except its first sectors.
     let path = Path::new(DIR).join(file_name(0));
@@ -165,59 +139,58 @@ fn torn_batch_does_not_reappear_after_later_appends() {
         assert_eq!(records, []);
         log.append_durable(1, &body(100, 5)).await.unwrap();
     });
-    disk.crash(Keep::Nothing);
-    let disk = disk.restarted();
-    let records = block_on(async { open(&disk, &settings).unwrap().1 });
-    assert_eq!(ids(&records), [100]);
+    assert_eq!(ids_after_power_failure(&disk, &settings), [100]);
+}
+
+/// Returns a function that changes a segment's header and keeps its checksum valid.
+fn change_header(change: fn(&mut SegmentHeader)) -> impl Fn(&mut Vec<u8>) {
+    move |bytes| {
+        let mut header = SegmentHeader::decode(bytes).unwrap();
+        change(&mut header);
+        bytes[..format::HEADER_BYTES].copy_from_slice(&header.encode());
+    }
 }
 
 #[test]
 fn each_open_failure_has_its_own_error_variant() {
     let mine = settings(SyncMode::FdataSync, 4096);
     let (good, _, last) = write_log_and_crash(&mine, false);
-    let open_as = |disk: &SimDisk, settings: &Settings| {
-        block_on(async { open(disk, settings).err().expect("it opened") })
-    };
     let path = |segment| Path::new(DIR).join(file_name(segment));
 
     let other = Settings { owner: Owner::new(7, 2), ..mine.clone() };
-    let error = open_as(&good.copy(), &other);
+    let error = recover_records(&good.copy(), &other).unwrap_err();
     assert!(
         matches!(&error, SegmentOpenError::Foreign { path: p, .. } if *p == path(0)),
         "{error}"
     );
 
     let disk = good.copy();
-    let newer = |bytes: &mut Vec<u8>| {
-        let header = SegmentHeader { format: FORMAT + 1, ..SegmentHeader::decode(bytes).unwrap() };
-        bytes[..format::HEADER_BYTES].copy_from_slice(&header.encode());
-    };
-    disk.corrupt(&path(last.segment), newer).unwrap();
-    let error = open_as(&disk, &mine);
+    disk.corrupt(&path(last.segment), change_header(|h| h.format = FORMAT + 1)).unwrap();
+    let error = recover_records(&disk, &mine).unwrap_err();
     assert!(
         matches!(&error, SegmentOpenError::Newer { path: p, found: 2, .. } if *p == path(last.segment))
     );
 
     let disk = good.copy();
     disk.remove(&path(1)).unwrap();
-    let error = open_as(&disk, &mine);
+    let error = recover_records(&disk, &mine).unwrap_err();
     assert!(matches!(error, SegmentOpenError::Missing { segment: 1, .. }));
 
     let disk = good.copy();
     disk.rename(&path(0), &path(1)).unwrap();
-    let error = open_as(&disk, &mine);
+    let error = recover_records(&disk, &mine).unwrap_err();
     assert!(matches!(error, SegmentOpenError::Corrupt { segment: 1, offset: 0, .. }));
 
     let disk = good.copy();
     disk.corrupt(&path(last.segment), |bytes| bytes.truncate(4000)).unwrap();
-    let error = open_as(&disk, &mine);
+    let error = recover_records(&disk, &mine).unwrap_err();
     assert!(
         matches!(error, SegmentOpenError::Corrupt { segment, offset: 4000, .. } if segment == last.segment)
     );
 
     let disk = good.copy();
     disk.fail_after(1, DiskFault::Denied);
-    let error = open_as(&disk, &mine);
+    let error = recover_records(&disk, &mine).unwrap_err();
     assert!(
         matches!(&error, SegmentOpenError::Denied { path: p, .. } if *p == path(last.segment)),
         "{error}"
@@ -258,20 +231,11 @@ fn invalid_segments_are_rejected_with_a_reason() {
         log.close().await.unwrap();
     });
     whole.crash(Keep::Nothing);
-    let header = |change: fn(&mut format::SegmentHeader)| {
-        move |bytes: &mut Vec<u8>| {
-            let mut header = format::SegmentHeader::decode(bytes).unwrap();
-            change(&mut header);
-            bytes[..format::HEADER_BYTES].copy_from_slice(&header.encode());
-        }
-    };
     let begin = |bytes: u32| {
         move |file: &mut Vec<u8>| {
             let header = format::SegmentHeader::decode(file).unwrap();
-            let mut record = Vec::new();
             let begin = format::BatchBegin { number: 0, bytes, padded: false };
-            format::push_record(&mut record, format::BEGIN, 1, &begin.body());
-            header.salt().write_checksum(&mut record, 64);
+            let record = header.salt().record(format::BEGIN, &begin.body(), 64);
             file[64..64 + record.len()].copy_from_slice(&record);
         }
     };
@@ -281,9 +245,9 @@ fn invalid_segments_are_rejected_with_a_reason() {
         (Box::new(|bytes| bytes.truncate(63)), "shorter than a segment header"),
         (Box::new(|bytes| bytes[0] = b'x'), "has no segment header"),
         (Box::new(|bytes| bytes[20] ^= 1), "the header's checksum is wrong"),
-        (Box::new(header(|h| h.start = 65)), "invalid start offset"),
-        (Box::new(header(|h| h.start = u32::MAX)), "invalid start offset"),
-        (Box::new(header(|h| h.size = 1 << 40)), "length differs from its header"),
+        (Box::new(change_header(|h| h.start = 65)), "invalid start offset"),
+        (Box::new(change_header(|h| h.start = u32::MAX)), "invalid start offset"),
+        (Box::new(change_header(|h| h.size = 1 << 40)), "length differs from its header"),
         (Box::new(begin(u32::MAX)), "does not fit its segment"),
         (Box::new(begin(3)), "does not fit its segment"),
     ];
@@ -291,8 +255,7 @@ fn invalid_segments_are_rejected_with_a_reason() {
         let disk = whole.copy();
         let path = Path::new(DIR).join(format::file_name(0));
         disk.corrupt(&path, change).unwrap();
-        let refused = block_on(async { open(&disk.restarted(), &settings).err() });
-        let text = refused.map(|error| error.to_string()).unwrap_or_default();
+        let text = recover_records(&disk, &settings).expect_err(reason).to_string();
         assert!(text.contains(reason), "{reason}: {text:?}");
         assert!(text.contains("log/00000000000000000000.seg"), "{text}");
     }

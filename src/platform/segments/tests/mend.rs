@@ -15,10 +15,12 @@ enum Corruption {
 }
 
 impl Corruption {
-    fn all() -> impl Iterator<Item = Self> {
+    fn in_each_segment() -> impl Iterator<Item = (u64, Self)> {
         let flips = (0..160).chain((160..4096).step_by(37)).map(Self::Flip);
         let sectors = (0..4096).step_by(512).map(Self::Zero);
-        flips.chain(sectors).chain([0, 63, 900, 4095].map(Self::Truncate)).chain([Self::Delete])
+        let cuts = [0, 63, 900, 4095].map(Self::Truncate);
+        let all = flips.chain(sectors).chain(cuts).chain([Self::Delete]);
+        all.flat_map(|corruption| (0..3).map(move |segment| (segment, corruption)))
     }
 
     /// Corrupts a segment and returns the range of offsets that may have changed.
@@ -70,9 +72,7 @@ async fn assert_repaired(
 #[test]
 fn repairing_a_closed_log_loses_only_corrupt_batches() {
     let settings = Settings { at_segment_start: None, ..settings(SyncMode::FdataSync, 4096) };
-    for (segment, corruption) in
-        (0..3).flat_map(|segment| Corruption::all().map(move |it| (segment, it)))
-    {
+    for (segment, corruption) in Corruption::in_each_segment() {
         block_on(async {
             let disk = SimDisk::new();
             let (log, before) = write_log(&disk, &settings).await;
@@ -95,9 +95,7 @@ fn repairing_a_closed_log_loses_only_corrupt_batches() {
 #[test]
 fn open_log_is_repaired_without_closing() {
     let settings = Settings { at_segment_start: None, ..settings(SyncMode::FdataSync, 4096) };
-    for (segment, corruption) in
-        (0..3).flat_map(|segment| Corruption::all().map(move |it| (segment, it)))
-    {
+    for (segment, corruption) in Corruption::in_each_segment() {
         block_on(async {
             let disk = SimDisk::new();
             let (log, before) = write_log(&disk, &settings).await;

@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::disk::Keep;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -65,16 +64,8 @@ impl Model {
     async fn apply(&mut self, step: Step, segment_bytes: u64) {
         match step {
             Step::Append { len, durable: false } => self.send(len),
-            Step::Append { len, durable: true } => {
-                self.send(len);
-                self.log.flush().await.unwrap();
-                self.acked = self.sent;
-            }
-            Step::Burst { count, len } => {
-                (0..count).for_each(|_| self.send(len));
-                self.log.flush().await.unwrap();
-                self.acked = self.sent;
-            }
+            Step::Append { len, durable: true } => self.send_durably(1, len).await,
+            Step::Burst { count, len } => self.send_durably(count, len).await,
             Step::Remove => {
                 let at = LogOffset { segment: self.log.current_segment(), offset: 0 };
                 let current = self.log.read(at, usize::MAX).unwrap();
@@ -91,12 +82,8 @@ impl Model {
             }
             Step::Crash { keep, direct } => self.crash(keep, direct, segment_bytes),
             Step::CrashInFlight { len, keep, direct } => {
-                let id = self.sent;
+                append_unsynced(&self.log, &self.disk, body(self.sent, len)).await;
                 self.sent += 1;
-                self.log.append(1, |buf| buf.extend(body(id, len)), Some(Box::new(drop)));
-                while self.disk.pending() == 0 {
-                    tokio::task::yield_now().await;
-                }
                 self.crash(keep, direct, segment_bytes);
             }
         }
@@ -109,6 +96,12 @@ impl Model {
         let id = self.sent;
         self.sent += 1;
         self.log.append(1, |buf| buf.extend(body(id, len)), None);
+    }
+
+    async fn send_durably(&mut self, count: u8, len: usize) {
+        (0..count).for_each(|_| self.send(len));
+        self.log.flush().await.unwrap();
+        self.acked = self.sent;
     }
 
     fn crash(&mut self, keep: Keep, direct: bool, segment_bytes: u64) {

@@ -2,18 +2,13 @@
 
 use super::crash::{assert_recovered, run_workload};
 use super::*;
-use crate::disk::{DiskFault, Keep};
-
-/// Returns the disk capacity for this many 4 KiB segments.
-fn capacity_for(segments: u64) -> Option<u64> {
-    Some(segments * 4096)
-}
+use crate::disk::DiskFault;
 
 #[test]
 fn full_disk_is_reported_early_and_appends_wait_for_space() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let disk = SimDisk::new();
-    disk.set_capacity(capacity_for(2));
+    disk.set_capacity(Some(2 * 4096));
     block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         log.append_durable(1, &body(0, 1000)).await.unwrap();
@@ -51,7 +46,7 @@ fn full_disk_is_reported_early_and_appends_wait_for_space() {
 fn a_log_that_waits_for_space_can_be_closed() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let disk = SimDisk::new();
-    disk.set_capacity(capacity_for(1));
+    disk.set_capacity(Some(4096));
     block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         for id in 0..3 {
@@ -66,9 +61,7 @@ fn a_log_that_waits_for_space_can_be_closed() {
         let error = append.await.unwrap().unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     });
-    disk.crash(Keep::Nothing);
-    let found = block_on(async { open(&disk.restarted(), &settings).unwrap().1 });
-    assert_eq!(ids(&found), [0, 1, 2]);
+    assert_eq!(ids_after_power_failure(&disk, &settings), [0, 1, 2]);
 }
 
 /// A full disk stops the log only when it fails a sync of written data. Other operations are retried.
@@ -91,21 +84,11 @@ fn full_disk_at_any_operation_loses_no_acknowledged_record() {
                 true => waited += 1,
                 false => stopped += 1,
             }
-            let left = disk.copy();
-            left.crash(Keep::Nothing);
-            assert_recovered(
-                &left.restarted(),
-                &settings,
-                &progress,
-                &format!("full at change {after}"),
-            );
-            disk.crash(Keep::Everything);
-            assert_recovered(
-                &disk.restarted(),
-                &settings,
-                &progress,
-                &format!("full at change {after}"),
-            );
+            for keep in [Keep::Nothing, Keep::Everything] {
+                let disk = disk.copy();
+                disk.crash(keep);
+                assert_recovered(&disk, &settings, &progress, &format!("full at change {after}"));
+            }
         }
         assert!(waited > stopped, "{waited} waited, {stopped} stopped");
     }
@@ -116,7 +99,7 @@ fn full_disk_prevents_creating_but_not_opening_a_log() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let disk = SimDisk::new();
     disk.set_capacity(Some(1000));
-    let error = block_on(async { open(&disk, &settings).err().unwrap() });
+    let error = recover_records(&disk, &settings).unwrap_err();
     assert!(matches!(error, SegmentOpenError::Full { action: "allocate", .. }), "{error}");
     disk.set_capacity(None);
     block_on(async {
