@@ -88,7 +88,8 @@ fn members_by_distance<'m>(
 ) -> Vec<&'m RegionRecord> {
     let others = scope.policy.members.iter().filter(|region| **region != scope.assigned);
     let mut others: Vec<_> = others.filter_map(|region| machine.regions().get(region)).collect();
-    let usual_rtt_us = |to: &RegionRecord| home.report.data.get(&to.name).map_or(u64::MAX, |path| path.usual_us);
+    let usual_rtt_us =
+        |to: &RegionRecord| home.report.data.get(&to.name).map_or(u64::MAX, |path| path.usual_us);
     others.sort_by_key(|to| (to.name != home.name, usual_rtt_us(to)));
     others
 }

@@ -6,10 +6,10 @@
 
 mod clocks;
 mod data;
+mod faults;
 mod health;
 mod links;
 mod lost;
-mod faults;
 mod workers;
 
 pub use clocks::{
@@ -17,10 +17,10 @@ pub use clocks::{
     last_clock_fault, offset, worst_offset as worst_clock,
 };
 pub use data::{degraded_holder, is_verified};
+pub use faults::{current_faults, failover_cause, stalled_holder, worst_disk};
 pub use health::health;
 pub use links::node_unreachable;
 pub use lost::{region_lost, region_or_holder_lost};
-pub use faults::{current_faults, failover_cause, stalled_holder, worst_disk};
 pub use workers::has_renewing_worker;
 
 use crate::machine::Machine;
@@ -43,49 +43,25 @@ pub enum Class {
     /// This node has no quorum.
     IsolatedSelf,
     /// No other region reaches the region, receives its data or sees its reports.
-    RegionLost {
-        region: RegionName,
-    },
+    RegionLost { region: RegionName },
     /// A scope's lease expired without a regrant, while its region's node still reports.
-    HolderLost {
-        scope: ScopeId,
-        region: RegionName,
-    },
+    HolderLost { scope: ScopeId, region: RegionName },
     /// A holder renews its lease but has overdue work.
-    StalledWorker {
-        scope: ScopeId,
-        region: RegionName,
-    },
+    StalledWorker { scope: ScopeId, region: RegionName },
     /// A region's disk is slow, full or failed.
-    SlowDisk {
-        region: RegionName,
-    },
+    SlowDisk { region: RegionName },
     /// A region's error rate is above the configured limit.
-    ErrorsHigh {
-        region: RegionName,
-    },
+    ErrorsHigh { region: RegionName },
     /// A region's wall clock is off.
-    ClockBad {
-        region: RegionName,
-    },
+    ClockBad { region: RegionName },
     /// A region responds slowly to both others, or its process was suspended.
-    Overloaded {
-        region: RegionName,
-    },
+    Overloaded { region: RegionName },
     /// A venue fails in two or more regions.
-    ProviderOutage {
-        venue: String,
-    },
+    ProviderOutage { venue: String },
     /// A venue fails in one region only, which points to that region's network.
-    ProviderDegradedLocal {
-        venue: String,
-        region: RegionName,
-    },
+    ProviderDegradedLocal { venue: String, region: RegionName },
     /// A link fails and recovers repeatedly. No failover follows.
-    Flapping {
-        a: RegionName,
-        b: RegionName,
-    },
+    Flapping { a: RegionName, b: RegionName },
     /// One link fails in both directions while another region still reaches both ends. No failover follows.
     LinkCut {
         a: RegionName,
@@ -101,34 +77,17 @@ pub enum Class {
         to: RegionName,
     },
     /// A region is drained for maintenance. Other problems in that region do not page.
-    Drained {
-        region: RegionName,
-    },
+    Drained { region: RegionName },
     /// A region's node reports, and none of its workers has a session.
-    WorkerDown {
-        region: RegionName,
-    },
+    WorkerDown { region: RegionName },
     /// A second process was refused because it has a running worker's certificate.
-    DuplicateWorker {
-        worker: String,
-        region: RegionName,
-    },
+    DuplicateWorker { worker: String, region: RegionName },
     /// A step of a promotion has missed its deadline and is still open.
-    PromotionOverdue {
-        promotion: PromotionId,
-        scope: ScopeId,
-        step: Step,
-    },
+    PromotionOverdue { promotion: PromotionId, scope: ScopeId, step: Step },
     /// A holder cannot write and serves its scope read-only.
-    HolderDegraded {
-        scope: ScopeId,
-        region: RegionName,
-    },
+    HolderDegraded { scope: ScopeId, region: RegionName },
     /// A region's copy of a scope is damaged or incomplete.
-    CheckFailed {
-        scope: ScopeId,
-        region: RegionName,
-    },
+    CheckFailed { scope: ScopeId, region: RegionName },
 }
 
 impl Class {

@@ -252,7 +252,8 @@ impl Machine {
                 self.has_cluster_version(SEVERAL_WORKERS_SINCE) && self.has_several_workers(region),
             ),
         };
-        let live_in_region = |key| self.live_session(key).filter(|session| session.region == *region);
+        let live_in_region =
+            |key| self.live_session(key).filter(|session| session.region == *region);
         let holder = scope.lease.iter().map(|lease| &lease.holder);
         let candidate = scope.reservation.iter().map(|reservation| &reservation.candidate);
         let first = holder.chain(candidate).filter(|_| is_shared).find_map(live_in_region);

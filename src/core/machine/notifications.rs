@@ -6,7 +6,6 @@ use crate::machine::silence::Silence;
 use crate::machine::{Machine, traffic};
 use crate::model::command::{CommandResult, NotificationResult, Outcome};
 use crate::model::notify::{CallKey, Event, RECEIPT_RETENTION, Receipt};
-use crate::model::promotion;
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::record::RecordKey;
 use crate::model::refusal::invalid;

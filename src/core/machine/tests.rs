@@ -1,17 +1,17 @@
 //! Tests of the state machine and the controller over time, in a simulated cluster of three regions.
 
+mod administration;
 mod break_glass;
 mod changes;
+mod competing_promotions;
 mod configuration;
 mod coverage;
-mod administration;
 mod diagnoses;
 mod drains;
 mod found_by_simulation;
 mod liveness;
 mod operator_actions;
 mod properties;
-mod competing_promotions;
 mod schedule;
 mod scripts;
 mod sentences;

@@ -318,7 +318,8 @@ impl Machine {
         }
         self.live_lease(&promotion.scope)?;
         let decision = decide::decide(self, &decide::MoveRequest::of(promotion)).ok()?;
-        let is_holder_back = |p: &&Predicate| p.name == PredicateName::Primary && p.verdict == Verdict::No;
+        let is_holder_back =
+            |p: &&Predicate| p.name == PredicateName::Primary && p.verdict == Verdict::No;
         let primary = decision.predicates.iter().find(is_holder_back)?;
         Some(Difference {
             field: PredicateName::Primary.to_string(),

@@ -19,9 +19,7 @@ use std::fmt;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Change {
     /// Request another kind of promotion.
-    AskFor {
-        kind: Kind,
-    },
+    AskFor { kind: Kind },
     /// A user makes the request instead of the controller.
     PersonAsks,
     /// More users approve.
@@ -41,17 +39,11 @@ pub enum Change {
         span: Millis,
     },
     /// The holder renews again.
-    HolderBack {
-        region: RegionName,
-    },
+    HolderBack { region: RegionName },
     /// A worker that keeps the scope starts in the region.
-    WorkerUp {
-        region: RegionName,
-    },
+    WorkerUp { region: RegionName },
     /// The region's drain ends.
-    RegionRestored {
-        region: RegionName,
-    },
+    RegionRestored { region: RegionName },
     /// The region catches up far enough.
     CatchUp {
         region: RegionName,
@@ -65,13 +57,9 @@ pub enum Change {
         checks: Vec<String>,
     },
     /// The region's queues drain after a partition.
-    Level {
-        region: RegionName,
-    },
+    Level { region: RegionName },
     /// The region's clock is corrected.
-    ClockRight {
-        region: RegionName,
-    },
+    ClockRight { region: RegionName },
     /// The pause ends.
     PauseEnds {
         /// The user who paused the scope.

@@ -603,9 +603,7 @@ pub enum Outcome {
     /// A session was opened or renewed.
     Renewed(Renewed),
     /// A token was reserved.
-    Reserved {
-        token: Token,
-    },
+    Reserved { token: Token },
     /// A lease was granted or handed over.
     Granted {
         token: Token,
@@ -619,9 +617,7 @@ pub enum Outcome {
         people_missing: u32,
     },
     /// A review was opened.
-    Review {
-        id: u64,
-    },
+    Review { id: u64 },
     /// A rule change was opened, or joined.
     Rule {
         id: RuleId,

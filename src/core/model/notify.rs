@@ -115,9 +115,7 @@ pub enum Way {
         url: String,
     },
     /// Posts a message to a Slack incoming webhook.
-    Slack {
-        url: String,
-    },
+    Slack { url: String },
 }
 
 impl Way {

@@ -188,23 +188,16 @@ pub enum Outcome {
     /// The scope moved to the target.
     Done,
     /// Undone before the grant; the old holder resumes or the scope is vacant.
-    RolledBack {
-        why: String,
-    },
+    RolledBack { why: String },
     /// Another promotion replaced it.
     Superseded {
         /// The promotion that took its place.
         by: PromotionId,
     },
     /// An approver denied it.
-    Denied {
-        by: OperatorId,
-        why: String,
-    },
+    Denied { by: OperatorId, why: String },
     /// Its requester or an approver withdrew it.
-    Cancelled {
-        by: Actor,
-    },
+    Cancelled { by: Actor },
     /// It was not approved in time.
     Expired,
     /// The approved facts changed.
@@ -247,13 +240,9 @@ pub enum StepState {
         note: String,
     },
     /// Skipped because there was nothing to do.
-    Skipped {
-        why: String,
-    },
+    Skipped { why: String },
     /// Failed permanently.
-    Failed {
-        why: String,
-    },
+    Failed { why: String },
 }
 
 /// The record of one step.

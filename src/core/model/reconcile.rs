@@ -115,9 +115,7 @@ pub enum End {
         at: Position,
     },
     /// Nothing was changed.
-    Failed {
-        why: String,
-    },
+    Failed { why: String },
 }
 
 impl fmt::Display for End {

@@ -20,24 +20,16 @@ pub enum Refusal {
     NotFounded,
     /// The cluster is already initialized, with this id.
     #[error("the cluster was founded before, as {id}")]
-    AlreadyFounded {
-        id: crate::model::config::ClusterId,
-    },
+    AlreadyFounded { id: crate::model::config::ClusterId },
     /// The session does not exist, or has expired and was removed.
     #[error("no session {session}; open a new one")]
-    NoSession {
-        session: String,
-    },
+    NoSession { session: String },
     /// A newer boot of the same worker has opened a session.
     #[error("session {session} is barred: a newer start of the same worker has a session")]
-    Barred {
-        session: String,
-    },
+    Barred { session: String },
     /// The session expired before this renewal.
     #[error("session {session} ran out; open a new one")]
-    Expired {
-        session: String,
-    },
+    Expired { session: String },
     /// The renewal is not the next one.
     #[error("renewal {got} is not the next one, {want}")]
     WrongSequence {
@@ -84,10 +76,7 @@ pub enum Refusal {
     },
     /// The target already holds the scope.
     #[error("{to} holds {scope} already")]
-    AlreadyThere {
-        to: RegionName,
-        scope: ScopeId,
-    },
+    AlreadyThere { to: RegionName, scope: ScopeId },
     /// The lease has not expired.
     #[error("{scope} is held by {holder} until {until}")]
     LeaseHeld {
@@ -106,10 +95,7 @@ pub enum Refusal {
     },
     /// Another promotion is past its point of reservation.
     #[error("{promotion} is moving {scope}")]
-    Moving {
-        scope: ScopeId,
-        promotion: PromotionId,
-    },
+    Moving { scope: ScopeId, promotion: PromotionId },
     /// The scope is not in a phase that allows this.
     #[error("{scope} is {phase}; this needs {needs}")]
     WrongPhase {
@@ -121,9 +107,7 @@ pub enum Refusal {
     },
     /// A request of the same kind is already waiting.
     #[error("{promotion} asks for the same already")]
-    AlreadyAsked {
-        promotion: PromotionId,
-    },
+    AlreadyAsked { promotion: PromotionId },
     /// Required sinks have not confirmed the seal.
     #[error("{scope}: sinks not sealed yet: {missing}")]
     NotSealed {
@@ -141,10 +125,7 @@ pub enum Refusal {
     },
     /// No live session of a worker in the region.
     #[error("no worker with a live session in {region} for {scope}")]
-    NoCandidate {
-        region: RegionName,
-        scope: ScopeId,
-    },
+    NoCandidate { region: RegionName, scope: ScopeId },
     /// The limit of unapproved regrants is reached.
     #[error("{scope} was regranted {count} times within the window; it takes a person now")]
     RegrantLimit {
@@ -154,23 +135,13 @@ pub enum Refusal {
     },
     /// A hard predicate failed.
     #[error("{kind} of {scope} to {to} is refused: {}", describe_blocking(.predicates, Predicate::to_string))]
-    Predicates {
-        kind: Kind,
-        scope: ScopeId,
-        to: RegionName,
-        predicates: Vec<Predicate>,
-    },
+    Predicates { kind: Kind, scope: ScopeId, to: RegionName, predicates: Vec<Predicate> },
     /// No such promotion.
     #[error("no promotion {promotion}")]
-    NoPromotion {
-        promotion: PromotionId,
-    },
+    NoPromotion { promotion: PromotionId },
     /// The promotion has ended.
     #[error("{promotion} is over: {outcome}")]
-    Ended {
-        promotion: PromotionId,
-        outcome: String,
-    },
+    Ended { promotion: PromotionId, outcome: String },
     /// The promotion has passed the step at which this was possible.
     #[error("{promotion} is past {step}; {hint}")]
     TooLate {
@@ -197,16 +168,10 @@ pub enum Refusal {
     },
     /// This user has already approved.
     #[error("{operator} stands behind {promotion} already; it needs another person")]
-    SamePerson {
-        operator: OperatorId,
-        promotion: PromotionId,
-    },
+    SamePerson { operator: OperatorId, promotion: PromotionId },
     /// The user lacks the required role.
     #[error("{who} is not {role} for this; ask an admin for the role")]
-    NotAllowed {
-        who: String,
-        role: Role,
-    },
+    NotAllowed { who: String, role: Role },
     /// A reason is needed.
     #[error("{what} needs a reason: --reason \"…\"")]
     ReasonMissing {
@@ -234,15 +199,10 @@ pub enum Refusal {
     },
     /// The promotion is at another step.
     #[error("{promotion} is not at {step}")]
-    NotAtStep {
-        promotion: PromotionId,
-        step: String,
-    },
+    NotAtStep { promotion: PromotionId, step: String },
     /// The idempotency key was used for something else.
     #[error("idempotency key {key} was used for another request")]
-    KeyReused {
-        key: String,
-    },
+    KeyReused { key: String },
     /// The cluster's version does not have this command yet.
     #[error("needs cluster version {needs}; it is {has}: finish the upgrade")]
     Version {
@@ -253,26 +213,16 @@ pub enum Refusal {
     },
     /// No such rule change.
     #[error("no rule change {rule}")]
-    NoRule {
-        rule: RuleId,
-    },
+    NoRule { rule: RuleId },
     /// The rule change has ended.
     #[error("{rule} is over: {outcome}")]
-    RuleEnded {
-        rule: RuleId,
-        outcome: String,
-    },
+    RuleEnded { rule: RuleId, outcome: String },
     /// This user has already approved.
     #[error("{operator} stands behind {rule} already; it needs another person")]
-    SamePersonRule {
-        operator: OperatorId,
-        rule: RuleId,
-    },
+    SamePersonRule { operator: OperatorId, rule: RuleId },
     /// Another change of the same kind waits.
     #[error("{rule} asks for a change of that kind already")]
-    RuleWaits {
-        rule: RuleId,
-    },
+    RuleWaits { rule: RuleId },
     /// The cluster was restored, and the restore is not approved yet.
     #[error(
         "this cluster was restored and waits for {} before it grants anything: cryptorun replication approve {rule}",
@@ -332,10 +282,7 @@ pub enum Refusal {
     #[error(
         "service {service} may not hold {scope}; add it to that scope's `services` in cluster.yaml"
     )]
-    NotGranted {
-        service: String,
-        scope: ScopeId,
-    },
+    NotGranted { service: String, scope: ScopeId },
 }
 
 /// The [`Refusal::kind`] of [`Refusal::NotGranted`].

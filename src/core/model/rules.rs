@@ -46,10 +46,7 @@ crate::types::text::text_serde!(RuleId);
 #[cfg_attr(feature = "openapi", schema(as = RuleDiff))]
 pub enum Change {
     /// Finalises an upgrade. Older programs can no longer join.
-    ClusterVersion {
-        from: u32,
-        to: u32,
-    },
+    ClusterVersion { from: u32, to: u32 },
     /// Allows a restored cluster to grant leases.
     Restore {
         /// The cluster that the backup was taken of.
@@ -66,11 +63,7 @@ pub enum Change {
         span: Millis,
     },
     /// Schedules a switchover.
-    Switchover {
-        scope: ScopeId,
-        to: RegionName,
-        at: WallTime,
-    },
+    Switchover { scope: ScopeId, to: RegionName, at: WallTime },
     /// Changes the configuration.
     Configuration {
         /// The edits, which are applied atomically.
@@ -142,20 +135,13 @@ pub enum Outcome {
     /// The change was applied.
     Applied,
     /// An approver denied it.
-    Denied {
-        by: OperatorId,
-        why: String,
-    },
+    Denied { by: OperatorId, why: String },
     /// It was withdrawn.
-    Cancelled {
-        by: OperatorId,
-    },
+    Cancelled { by: OperatorId },
     /// It was not approved in time.
     Expired,
     /// The change no longer fits the cluster's state.
-    Void {
-        why: String,
-    },
+    Void { why: String },
 }
 
 impl Outcome {

@@ -19,9 +19,7 @@ pub struct RuleRequest {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum RuleAsked {
     /// Finalises an upgrade to the next cluster version.
-    ClusterVersion {
-        to: u32,
-    },
+    ClusterVersion { to: u32 },
     /// Requests approval of a restore again, after an earlier request was denied or cancelled.
     Restore,
     /// Take over the data that workers have from an earlier cluster.

@@ -82,7 +82,11 @@ fn outage_duration(from: &RegionRecord, to: &RegionName) -> Option<Millis> {
 
 /// Diagnoses a link that changes state too often for its current state to be meaningful. If both ends report, both must
 /// have seen the changes: a restarted process has not seen them, and a restart is not a link fault.
-fn flapping(a: &RegionRecord, b: &RegionName, b_record: Option<&RegionRecord>) -> Option<Diagnosis> {
+fn flapping(
+    a: &RegionRecord,
+    b: &RegionName,
+    b_record: Option<&RegionRecord>,
+) -> Option<Diagnosis> {
     let changes_seen_by_a = paths_to(a, b).map(|path| path.changes).max()?;
     let changes_seen_by_b =
         b_record.map(|b| paths_to(b, &a.name).map(|path| path.changes).max().unwrap_or_default());

@@ -249,7 +249,8 @@ pub(crate) fn calls_for_promotions(
         return Vec::new();
     }
     let mut due: Vec<PendingDelivery> = traffic::calls(machine).collect();
-    let notices = if notify.drivers.is_empty() { Vec::new() } else { recent_notices(machine, promotions) };
+    let notices =
+        if notify.drivers.is_empty() { Vec::new() } else { recent_notices(machine, promotions) };
     for notice in notices {
         for driver in escalated_drivers(machine, notify, &notice) {
             let call = PendingDelivery { notice: notice.clone(), driver, failed: None };

@@ -51,7 +51,8 @@ prop_compose! {
 }
 
 fn build_world(scenario: &Scenario) -> World {
-    let mut world = World::running(if scenario.observe_mode { Mode::Observe } else { Mode::Approve });
+    let mut world =
+        World::running(if scenario.observe_mode { Mode::Observe } else { Mode::Approve });
     world.is_random = true;
     let [target, third] = OTHERS.map(RegionName::from);
     if let Some(secs) = scenario.target_lag_secs.filter(|_| !scenario.target_worker_down) {
@@ -72,7 +73,9 @@ fn build_world(scenario: &Scenario) -> World {
             }
         });
     }
-    for (down, region) in [(scenario.target_worker_down, &target), (scenario.third_worker_down, &third)] {
+    for (down, region) in
+        [(scenario.target_worker_down, &target), (scenario.third_worker_down, &third)]
+    {
         if down {
             world.workers.get_mut(region).unwrap().up = false;
         }

@@ -178,7 +178,10 @@ fn a_scope_is_added_while_the_cluster_runs() {
     if let Edit::NewScope { policy, .. } = &mut with_unknown_member[0] {
         policy.members.push("mars-1".into());
     }
-    assert_refused(propose_edits(&mut world, "root", with_unknown_member), "mars-1, which is no region");
+    assert_refused(
+        propose_edits(&mut world, "root", with_unknown_member),
+        "mars-1, which is no region",
+    );
     propose_edits(&mut world, "root", edits).unwrap();
     assert!(!world.machine.scopes().contains_key(&cold), "one person is not enough");
     world.approve_rule("ben", 1).unwrap();

@@ -6,7 +6,7 @@
 use super::world::{World, approve_command, promotion_request, warm};
 use crate::controller::{explain, steps};
 use crate::machine::diagnose::{Class, diagnose};
-use crate::model::command::{Approve, Command, Deny};
+use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
 use crate::model::promotion::{Kind, Outcome, PromotionId, State};
 use crate::model::scope::Mode;

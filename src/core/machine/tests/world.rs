@@ -19,6 +19,7 @@ use crate::model::held_leases::HeldLeases;
 use crate::model::notify::{self, CallKey, Driver, Notify, Way};
 use crate::model::promotion::{Kind, Promotion, PromotionId};
 use crate::model::reconcile::{End, Fates, ReconcileResult};
+use crate::model::record::RecordKey;
 use crate::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
 use crate::model::rules::{Change, RuleId};
 use crate::model::scope::{Epoch, Mode, PartitionWrites, Role, Scope, ScopeId, ScopePolicy, Tier};
@@ -788,7 +789,7 @@ fn all_directives(machine: &Machine) -> Vec<Vec<Directive>> {
 
 impl Machine {
     /// Removes a record, as a store would.
-    fn forget_record(&mut self, key: &crate::model::record::RecordKey) {
+    fn forget_record(&mut self, key: &RecordKey) {
         match key {
             RecordKey::Clock | RecordKey::AuditHead => {}
             RecordKey::Cluster => self.cluster = None,

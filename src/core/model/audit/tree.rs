@@ -152,7 +152,7 @@ mod tests {
             for dropped in 0..of {
                 prop_assert_eq!(proof_after(dropped, of, count), Some(siblings.clone()));
             }
-            for at in 0..way.len() {
+            for at in 0..siblings.len() {
                 let mut other = siblings.clone();
                 let (Beside::Left(hash) | Beside::Right(hash)) = &mut other[at];
                 hash.0[bit] ^= 1 << bit;

@@ -136,7 +136,8 @@ impl ClusterConfig {
     /// Returns why no user could change this configuration again, if it has no global admin or too few global
     /// approvers.
     pub fn lockout_reason(&self) -> Option<String> {
-        let qualified = |role| self.human_users().filter(|person| person.has_global_role(role)).count();
+        let qualified =
+            |role| self.human_users().filter(|person| person.has_global_role(role)).count();
         let (approvers, needed) = (qualified(Role::Approver), self.approvals_for_rule_change());
         if qualified(Role::Admin) == 0 {
             return Some(

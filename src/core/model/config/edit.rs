@@ -92,21 +92,11 @@ pub enum Edit {
         becomes: Option<Person>,
     },
     /// Changes a scope's policy.
-    Scope {
-        id: ScopeId,
-        was: Ruling,
-        becomes: Ruling,
-    },
+    Scope { id: ScopeId, was: Ruling, becomes: Ruling },
     /// Changes the policy limits.
-    Limits {
-        was: Limits,
-        becomes: Limits,
-    },
+    Limits { was: Limits, becomes: Limits },
     /// Changes the notification settings.
-    Notify {
-        was: Notify,
-        becomes: Notify,
-    },
+    Notify { was: Notify, becomes: Notify },
     /// Changes the traffic drivers.
     Traffic {
         #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
@@ -115,21 +105,11 @@ pub enum Edit {
         becomes: BTreeMap<Name, Driver>,
     },
     /// Changes a region's aliases.
-    Aliases {
-        region: RegionName,
-        was: Vec<String>,
-        becomes: Vec<String>,
-    },
+    Aliases { region: RegionName, was: Vec<String>, becomes: Vec<String> },
     /// Adds a scope, or brings a retired one back.
-    NewScope {
-        id: ScopeId,
-        policy: ScopePolicy,
-    },
+    NewScope { id: ScopeId, policy: ScopePolicy },
     /// Retires a scope. Workers keep its data.
-    RetireScope {
-        id: ScopeId,
-        policy: ScopePolicy,
-    },
+    RetireScope { id: ScopeId, policy: ScopePolicy },
     /// Changes a scope's symbols and venues.
     Listing {
         id: ScopeId,
@@ -153,11 +133,7 @@ pub enum Edit {
         becomes: Option<RegionConfig>,
     },
     /// Changes the regions that keep a scope.
-    Placement {
-        id: ScopeId,
-        was: Placement,
-        becomes: Placement,
-    },
+    Placement { id: ScopeId, was: Placement, becomes: Placement },
     /// Changes the services that may hold an application scope.
     Services {
         id: ScopeId,
@@ -328,7 +304,9 @@ impl Edit {
     /// Returns one line for each changed value, such as `limits.detection: 1m → 30s`.
     pub fn lines(&self) -> Vec<String> {
         let (was, becomes) = match self {
-            Self::Person { was, becomes, .. } => (person_values(was.as_ref()), person_values(becomes.as_ref())),
+            Self::Person { was, becomes, .. } => {
+                (person_values(was.as_ref()), person_values(becomes.as_ref()))
+            }
             Self::Scope { was, becomes, .. } => (ruling_values(was), ruling_values(becomes)),
             Self::Limits { was, becomes } => (limit_values(was), limit_values(becomes)),
             Self::Notify { was, becomes } => (notify_values(was), notify_values(becomes)),
@@ -362,9 +340,15 @@ impl Edit {
                 };
                 (span(was), span(becomes))
             }
-            Self::SymbolMaps { was, becomes } => (symbol_map_values(was), symbol_map_values(becomes)),
-            Self::Region { was, becomes, .. } => (region_values(was.as_ref()), region_values(becomes.as_ref())),
-            Self::Placement { was, becomes, .. } => (placement_values(was), placement_values(becomes)),
+            Self::SymbolMaps { was, becomes } => {
+                (symbol_map_values(was), symbol_map_values(becomes))
+            }
+            Self::Region { was, becomes, .. } => {
+                (region_values(was.as_ref()), region_values(becomes.as_ref()))
+            }
+            Self::Placement { was, becomes, .. } => {
+                (placement_values(was), placement_values(becomes))
+            }
         };
         let keys: BTreeSet<&String> = was.keys().chain(becomes.keys()).collect();
         let differing = keys.into_iter().filter(|key| was.get(*key) != becomes.get(*key));
@@ -512,7 +496,9 @@ fn ruling_values(ruling: &Ruling) -> DisplayValues {
 
 fn policy_values(policy: &ScopePolicy) -> DisplayValues {
     let residency = policy.residency.as_ref().map(ToString::to_string).unwrap_or_default();
-    let all = ruling_values(&Ruling::of(policy)).into_iter().chain(placement_values(&Placement::of(policy)));
+    let all = ruling_values(&Ruling::of(policy))
+        .into_iter()
+        .chain(placement_values(&Placement::of(policy)));
     all.chain(values([("residency", residency)])).filter(|(_, value)| !value.is_empty()).collect()
 }
 

@@ -73,8 +73,12 @@ impl Edit {
         };
         if let (Some((old, new)), Some((was, becomes))) = (self.drivers(), edit.drivers_mut()) {
             let kept = if before.is_empty() { before } else { after };
-            mask(was, |name, url| if is_unchanged(new, name, url) { kept } else { before }.to_owned());
-            mask(becomes, |name, url| if is_unchanged(old, name, url) { kept } else { after }.to_owned());
+            mask(was, |name, url| {
+                if is_unchanged(new, name, url) { kept } else { before }.to_owned()
+            });
+            mask(becomes, |name, url| {
+                if is_unchanged(old, name, url) { kept } else { after }.to_owned()
+            });
         }
         edit
     }
