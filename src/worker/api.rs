@@ -6,6 +6,7 @@
 mod cold;
 mod data;
 mod errors;
+mod extract;
 mod feeds;
 mod forks;
 mod health;
@@ -21,10 +22,10 @@ use crate::query::worker_state::WorkerState;
 use crate::storage::fenced_log::fence::SinkView;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
 use crate::tiers::warm::candles::CandleStoreHandle;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
-use axum::http::Uri;
+use axum::extract::State;
+use axum::http::{HeaderName, HeaderValue, Uri};
 use axum::middleware;
+use axum::response::Response;
 use axum::serve::Listener;
 use axum::{Json, Router};
 use cryptorun_client::session::lease_history::LeaseSpan;
@@ -35,7 +36,8 @@ use cryptorun_core::wire::{Credentials, PartitionState};
 use cryptorun_platform::listener::{HttpVersion, serve_http_with_drain_timeout};
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::tls::TlsStore;
-use errors::{ErrorResponse, problem};
+use errors::{ApiResult, ErrorResponse, problem};
+use extract::{ApiCall, Params};
 use serde::Deserialize;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -55,13 +57,10 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ScopeHandle {
-    fn candles(&self) -> Result<&CandleStoreHandle, ErrorResponse> {
+    fn candles(&self) -> ApiResult<&CandleStoreHandle> {
         match &self.rows {
             ScopeData::Candles(candles) => Ok(candles),
-            ScopeData::Tables(_) | ScopeData::None => {
-                let text = format!("{} has no candles", self.sink.scope());
-                Err(problem(400, "no_candles", &text))
-            }
+            _ => Err(problem(400, "no_candles", format!("{} has no candles", self.sink.scope()))),
         }
     }
 }
@@ -104,7 +103,7 @@ async fn no_route(State(api): State<WorkerApi>, uri: Uri) -> ErrorResponse {
         uri.path(),
         api.region
     );
-    problem(404, "no_such_route", &text)
+    problem(404, "no_such_route", text)
 }
 
 /// Returns the health routes, which are served in plain HTTP, on loopback by default.
@@ -177,33 +176,44 @@ impl WorkerApi {
         peer: &Peer,
         scope: Option<&str>,
         group: Option<&str>,
-    ) -> Result<&ScopeHandle, ErrorResponse> {
-        let handle = self.scope_for_metadata(peer, scope, group)?;
+    ) -> ApiResult<&ScopeHandle> {
+        let handle = self.find_scope(scope, group)?;
+        self.access.check_read(&peer.id, Some(handle.sink.scope()))?;
         self.access.check_residency(handle.sink.scope(), &peer.id.region)?;
         Ok(handle)
     }
 
     /// Returns a scope's handle if the peer may read the scope. Skips the residency check, because counts and hashes
     /// may leave the region.
-    fn scope_for_metadata(
-        &self,
-        peer: &Peer,
-        scope: Option<&str>,
-        group: Option<&str>,
-    ) -> Result<&ScopeHandle, ErrorResponse> {
-        let handle = self.find_scope(scope, group)?;
+    fn scope_for_metadata(&self, peer: &Peer, q: &ScopeQuery) -> ApiResult<&ScopeHandle> {
+        let handle = self.find_scope(q.scope.as_deref(), q.group.as_deref())?;
         self.access.check_read(&peer.id, Some(handle.sink.scope()))?;
         Ok(handle)
     }
 
-    fn find_scope(
-        &self,
-        scope: Option<&str>,
-        group: Option<&str>,
-    ) -> Result<&ScopeHandle, ErrorResponse> {
+    /// Returns the scopes that the peer may read.
+    fn readable_scopes(&self, peer: &Peer) -> impl Iterator<Item = (&ScopeId, &ScopeHandle)> {
+        self.handles.iter().filter(|(scope, _)| self.may_read(peer, scope))
+    }
+
+    fn may_read(&self, peer: &Peer, scope: &ScopeId) -> bool {
+        self.access.check_read(&peer.id, Some(scope)).is_ok()
+    }
+
+    /// Checks that the peer may read a tier. Grants apply to whole tiers, so any group name will do.
+    fn check_tier(&self, peer: &Peer, tier: Tier) -> ApiResult<()> {
+        Ok(self.access.check_read(&peer.id, Some(&ScopeId::new(tier, "global")))?)
+    }
+
+    /// Returns whether residency allows a source's data in the peer's region.
+    fn may_send(&self, source: &Source, peer: &Peer) -> bool {
+        self.hot.check_residency(source, &peer.id.region).is_ok()
+    }
+
+    fn find_scope(&self, scope: Option<&str>, group: Option<&str>) -> ApiResult<&ScopeHandle> {
         let scope = match (scope, group) {
             (Some(scope), _) => {
-                scope.parse().map_err(|reason: String| problem(400, "malformed_scope", &reason))?
+                scope.parse::<ScopeId>().map_err(|error| problem(400, "malformed_scope", error))?
             }
             (None, group) => ScopeId::new(Tier::Warm, group.unwrap_or("global")),
         };
@@ -212,7 +222,7 @@ impl WorkerApi {
             let known: Vec<String> = self.handles.keys().map(ToString::to_string).collect();
             let text =
                 format!("{} does not serve {scope}; it serves {}", self.region, known.join(", "));
-            problem(421, "not_kept_here", &text)
+            problem(421, "not_kept_here", text)
         })
     }
 
@@ -232,32 +242,39 @@ impl WorkerApi {
         }
     }
 
+    /// Replaces the scope's age with that of the requested sources, if they have proofs.
+    fn aged_by_proof(&self, scope: Provenance, proven_to: Option<WallTime>) -> Provenance {
+        Provenance { staleness: proven_to.map_or(scope.staleness, |at| self.age(at)), ..scope }
+    }
+
     fn age(&self, at: WallTime) -> Millis {
         self.session.reader_time().since(at)
     }
 
     fn partition(&self) -> PartitionState {
-        let cut_off = self.session.is_cut_off();
-        let since = self.session.answered_ago().filter(|_| cut_off);
-        PartitionState {
-            partition_mode: cut_off,
-            since: since.map(Into::into),
-            region: self.region.clone(),
-        }
+        let partition_mode = self.session.is_cut_off();
+        let since = self.session.answered_ago().filter(|_| partition_mode).map(Into::into);
+        PartitionState { partition_mode, since, region: self.region.clone() }
     }
 }
 
-/// Returns a request's query, or a 400 response.
-fn parse_query<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, ErrorResponse> {
-    let Query(asked) = query.map_err(|e| problem(400, "malformed_query", &e.body_text()))?;
-    Ok(asked)
+/// Adds headers to a response, skipping those whose value is not a valid header value.
+fn with_headers<const N: usize>(
+    mut response: Response,
+    headers: [(&'static str, String); N],
+) -> Response {
+    for (name, value) in headers {
+        let header = HeaderValue::from_str(&value).map(|it| (HeaderName::from_static(name), it));
+        response.headers_mut().extend(header);
+    }
+    response
 }
 
-fn source(venue: Option<&str>, symbol: &str) -> Result<Source, ErrorResponse> {
-    let symbol: Symbol =
-        symbol.parse().map_err(|e| problem(400, "malformed_symbol", &format!("{e}")))?;
-    let venue = venue.map_or(Ok(VenueId::Kraken), str::parse);
-    let venue = venue.map_err(|reason: String| problem(400, "unknown_venue", &reason))?;
+fn source(venue: Option<&str>, symbol: &str) -> ApiResult<Source> {
+    let symbol =
+        symbol.parse::<Symbol>().map_err(|error| problem(400, "malformed_symbol", error))?;
+    let venue = venue.map_or(Ok(VenueId::Kraken), str::parse::<VenueId>);
+    let venue = venue.map_err(|error| problem(400, "unknown_venue", error))?;
     Ok(Source { venue, symbol })
 }
 

@@ -25,6 +25,18 @@ pub mod tiers;
 
 pub use cryptorun_ingest as ingest;
 
+use cryptorun_platform::spawn::Spawn;
+
+/// Runs `work` on a blocking thread. Returns `None` if the worker stops before it finishes.
+async fn run_blocking<T: Send + 'static>(
+    spawn: &dyn Spawn,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let (reply, result) = tokio::sync::oneshot::channel();
+    spawn.blocking(Box::new(move || drop(reply.send(work())))).await;
+    result.await.ok()
+}
+
 /// Locks a mutex, ignoring poisoning.
 fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)

@@ -20,7 +20,7 @@ use crate::replication::follower::{BlobCopier, FollowStep, Follower};
 use crate::replication::peers::Regions;
 use crate::scope::primary_writer::{EpochEnd, PrimaryWriter};
 use crate::scope::tier::{TierWriter, next_input, process_input};
-use crate::storage::fenced_log::fence::Sink;
+use crate::storage::fenced_log::fence::{Sink, SinkError};
 use crate::storage::fenced_log::record::BatchKind;
 use cryptorun_client::session::client::{ReleaseOutcome, SessionClient};
 use cryptorun_client::session::state::SessionState;
@@ -149,11 +149,8 @@ pub struct ScopeWorker<T> {
 
 impl<T: TierWriter> ScopeWorker<T> {
     pub fn new(context: ScopeContext, tier: T) -> Self {
-        let follower = Follower::new(
-            context.sink.clone(),
-            Arc::clone(&context.regions),
-            context.blobs.clone(),
-        );
+        let ScopeContext { sink, regions, blobs, .. } = &context;
+        let follower = Follower::new(sink.clone(), Arc::clone(regions), blobs.clone());
         Self { context, tier, follower, rejoining: false, acknowledge_error: None }
     }
 
@@ -210,7 +207,7 @@ impl<T: TierWriter> ScopeWorker<T> {
                 }
             }
             // The sink is sealed under a token above the last grant. The directive determines the next action.
-            Err(crate::storage::fenced_log::fence::SinkError::Fenced { .. }) => {}
+            Err(SinkError::Fenced { .. }) => {}
             Err(error) => {
                 tracing::error!(scope = %directive.scope, %error, "epochs not acknowledged");
                 self.acknowledge_error = Some(error.to_string());
@@ -339,18 +336,19 @@ impl<T: TierWriter> ScopeWorker<T> {
             return wait_for_change(news).await;
         }
         tokio::select! {
-            fetched = self.follower.fetch_tail(token, to, from) => match fetched {
-                Ok(()) => {
-                    tracing::info!(scope = %self.context.sink.scope(), %token, end = to.seq, "tail fetched");
-                    self.context.session.renew_now();
+                    fetched = self.follower.fetch_tail(token, to, from) => match fetched {
+                        Ok(()) => {
+                            tracing::info!(scope = %self.context.sink.scope(), %token, end = to.seq, "tail fetched");
+                            self.context.session.renew_now();
+                        }
+                        Err(error) => {
+        let why = error.to_string();
+        tracing::warn!(scope = %self.context.sink.scope(), why, "cannot fetch the missing records");
+                            tokio::time::sleep(RETRY_DELAY).await;
+                        }
+                    },
+                    () = news => {}
                 }
-                Err(why) => {
-                    tracing::warn!(scope = %self.context.sink.scope(), why, "cannot fetch the missing records");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            },
-            () = news => {}
-        }
     }
 
     /// Replicates until the directive or the lease changes.
@@ -519,10 +517,7 @@ mod tests {
         assert_eq!(status.borrow().rev, 2);
         session.direct(vec![replica(3, Token { incarnation: 0, epoch: 1 })]);
         assert_eq!(news.as_mut().now_or_never(), Some(()));
-        assert_eq!(
-            status.borrow().rev,
-            2,
-            "a changed directive's revision is set only when it is carried out"
-        );
+        let rev = status.borrow().rev;
+        assert_eq!(rev, 2, "a changed directive's revision is set only when it is carried out");
     }
 }

@@ -1,10 +1,14 @@
 //! Error responses in RFC 9457 format.
 
 use crate::replication::access::Denied;
+use crate::storage::fenced_log::store::StoreError;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::wire::Problem;
+use std::fmt::Display;
+
+pub(super) type ApiResult<T> = Result<T, ErrorResponse>;
 
 /// An error response. It is boxed because it is rare and large.
 pub(super) struct ErrorResponse(pub(super) Box<Response>);
@@ -22,16 +26,22 @@ impl From<Denied> for ErrorResponse {
             Denied::Residency { .. } => (403, "residency"),
             Denied::NoUserTable(_) | Denied::NoDirective { .. } => (503, "not_ready"),
         };
-        problem(status, kind, &denied.to_string())
+        problem(status, kind, denied)
     }
 }
 
-pub(super) fn problem(status: u16, kind: &str, detail: &str) -> ErrorResponse {
+impl From<StoreError> for ErrorResponse {
+    fn from(error: StoreError) -> Self {
+        problem(500, "store", error)
+    }
+}
+
+pub(super) fn problem(status: u16, kind: &str, detail: impl Display) -> ErrorResponse {
     let body = Problem {
         kind: format!("https://cryptorun.dev/problems/{kind}"),
         title: kind.replace('_', " "),
         status,
-        detail: detail.to_owned(),
+        detail: detail.to_string(),
         ..Problem::default()
     };
     let code = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -1,22 +1,17 @@
 //! `GET /v1/hot/feeds`: the state of each venue's connections and pairs.
 
-use super::WorkerApi;
+use super::ApiCall;
 use crate::ingest::feed::{FeedReport, SymbolReport};
 use crate::ingest::model::{Source, Symbol, VenueId};
 use axum::Json;
-use axum::extract::{ConnectInfo, State};
 use cryptorun_core::wire::{HotFeed, HotFeedState, SetAsidePair};
-use cryptorun_platform::net::Peer;
 use std::sync::Arc;
 
-pub(super) async fn feeds(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-) -> Json<Vec<HotFeed>> {
+pub(super) async fn feeds(ApiCall { api, peer }: ApiCall) -> Json<Vec<HotFeed>> {
     let feed = |(venue, report): (VenueId, Arc<FeedReport>)| {
         let may_see = |(symbol, _): &(&Symbol, &SymbolReport)| {
             let source = Source { venue, symbol: (*symbol).clone() };
-            api.hot.check_residency(&source, &peer.id.region).is_ok()
+            api.may_send(&source, &peer)
         };
         let pairs = || report.symbols.iter().filter(may_see);
         let set_aside = pairs().filter_map(|(symbol, pair)| {
@@ -42,11 +37,9 @@ pub(super) async fn feeds(
 }
 
 fn feed_state(report: &FeedReport) -> (HotFeedState, Option<String>) {
+    let rest_error = report.rest_error.as_ref().map(|error| format!("REST fails: {error}"));
     match (&report.maintenance, &report.last_error) {
-        _ if report.live => (
-            HotFeedState::Live,
-            report.rest_error.as_ref().map(|error| format!("REST fails: {error}")),
-        ),
+        _ if report.live => (HotFeedState::Live, rest_error),
         (Some(status), _) => {
             (HotFeedState::Maintenance, Some(format!("the venue reports {status}")))
         }

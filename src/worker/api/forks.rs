@@ -1,102 +1,76 @@
 //! The routes that show a sink's forks and journal.
 
-use super::{ErrorResponse, ScopeData, ScopeQuery, WorkerApi, problem, warm};
+use super::{ApiCall, ApiResult, ScopeData, ScopeHandle, ScopeQuery, warm};
 use crate::replication::forks;
-use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::{TRADES, writer};
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::reconcile::{self, MinuteMerge};
 use axum::Json;
-use axum::extract::{ConnectInfo, Query, State};
-use axum::response::{IntoResponse, Response};
+use axum::extract::Query;
 use cryptorun_core::model::reconcile::{Fates, ForksByRegion, digest as digest_of};
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::wire::CandleRow;
-use cryptorun_core::wire::{ForkStatus, Journal, ReconciledRow, ReconciliationPlan};
-use cryptorun_platform::net::Peer;
+use cryptorun_core::wire::{CandleRow, ForkStatus, Journal, ReconciledRow, ReconciliationPlan};
 
 /// Maximum candles listed in a merge plan.
 const PLAN_ROWS_MAX: usize = 1000;
 
-pub(super) async fn list(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-) -> Json<Vec<ForkStatus>> {
-    let shown = api
-        .handles
-        .iter()
-        .filter(|(scope, _)| api.access.check_read(&peer.id, Some(scope)).is_ok());
-    let all = shown.flat_map(|(scope, handle)| {
-        let region = api.region.clone();
-        let scope = scope.clone();
-        handle.sink.view().forks.into_iter().map(move |fork| ForkStatus {
-            region: region.clone(),
-            scope: scope.clone(),
-            fork,
-        })
-    });
-    Json(all.collect())
+pub(super) async fn list(ApiCall { api, peer }: ApiCall) -> Json<Vec<ForkStatus>> {
+    let local = |handle: &ScopeHandle| [(api.region.clone(), handle.sink.view().forks)].into();
+    let scopes = api.readable_scopes(&peer);
+    Json(scopes.flat_map(|(scope, handle)| fork_statuses(scope, local(handle))).collect())
 }
 
 /// Returns the changes that merging the forks would make to this region's copy.
 pub(super) async fn reconciliation(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    ApiCall { api, peer }: ApiCall,
     Query(q): Query<ScopeQuery>,
-) -> Response {
-    let response = async {
-        let handle = api.scope_for_rows(&peer, q.scope.as_deref(), q.group.as_deref())?;
-        let scope = handle.sink.scope();
-        let directive = api.session.directive(scope);
-        let peers = directive.map(|directive| directive.peers).unwrap_or_default();
-        let others: Vec<RegionName> = peers.into_iter().map(|peer| peer.region).collect();
-        let found = forks::gather(&handle.sink, &api.regions, &others).await;
-        let position = handle.sink.view().end;
-        let failed = |error: StoreError| problem(500, "store", &error.to_string());
-        let (mut fates, mut trades, mut minutes) = (Fates::default(), 0, Vec::new());
-        match &handle.rows {
-            ScopeData::Candles(candles) => {
-                let cut_off = reconcile::rows(&found.records).into();
-                let compared = reconcile::compare(candles, &cut_off, |_| None).await;
-                minutes = compared.map_err(failed)?;
-            }
-            ScopeData::Tables(replica) => {
-                let known = replica.copier.versions.run_query(|store| store.ids(TRADES)).await;
-                let taken = writer::preview_fork_merge(&known.map_err(failed)?, &found.records);
-                (fates, trades) = (taken.fates, taken.gained);
-            }
-            ScopeData::None => {}
+) -> ApiResult<Json<ReconciliationPlan>> {
+    let handle = api.scope_for_rows(&peer, q.scope.as_deref(), q.group.as_deref())?;
+    let scope = handle.sink.scope();
+    let directive = api.session.directive(scope);
+    let peers = directive.map(|directive| directive.peers).unwrap_or_default();
+    let others: Vec<RegionName> = peers.into_iter().map(|peer| peer.region).collect();
+    let found = forks::gather(&handle.sink, &api.regions, &others).await;
+    let position = handle.sink.view().end;
+    let (mut fates, mut trades, mut minutes) = (Fates::default(), 0, Vec::new());
+    match &handle.rows {
+        ScopeData::Candles(candles) => {
+            let cut_off = reconcile::rows(&found.records).into();
+            minutes = reconcile::compare(candles, &cut_off, |_| None).await?;
         }
-        for minute in &minutes {
-            fates += minute.outcome.fates;
-            trades += minute.outcome.gained;
+        ScopeData::Tables(replica) => {
+            let known = replica.copier.versions.run_query(|store| store.ids(TRADES)).await;
+            let taken = writer::preview_fork_merge(&known?, &found.records);
+            (fates, trades) = (taken.fates, taken.gained);
         }
-        let is_affected = |minute: &&MinuteMerge| {
-            minute.outcome.merged.is_some() || !minute.outcome.quarantined.is_empty()
-        };
-        let rows =
-            minutes.iter().filter(is_affected).take(PLAN_ROWS_MAX).map(|minute| ReconciledRow {
-                leads: minute.current.as_ref().map(fork_candle_row),
-                becomes: minute.outcome.merged.as_ref().map(fork_candle_row),
-                quarantined: minute.outcome.quarantined.iter().map(fork_candle_row).collect(),
-            });
-        Ok(Json(ReconciliationPlan {
-            scope: scope.clone(),
-            region: api.region.clone(),
-            position,
-            digest: digest_of(&found.forks),
-            forks: fork_statuses(scope, found.forks),
-            fates,
-            trades,
-            rows: rows.collect(),
-            unheard: found.failed_regions.into_keys().collect(),
-        })
-        .into_response())
+        ScopeData::None => {}
+    }
+    for minute in &minutes {
+        fates += minute.outcome.fates;
+        trades += minute.outcome.gained;
+    }
+    let is_affected = |minute: &&MinuteMerge| {
+        minute.outcome.merged.is_some() || !minute.outcome.quarantined.is_empty()
     };
-    response.await.unwrap_or_else(ErrorResponse::into_response)
+    let rows = minutes.iter().filter(is_affected).take(PLAN_ROWS_MAX).map(|minute| ReconciledRow {
+        leads: minute.current.as_ref().map(fork_candle_row),
+        becomes: minute.outcome.merged.as_ref().map(fork_candle_row),
+        quarantined: minute.outcome.quarantined.iter().map(fork_candle_row).collect(),
+    });
+    Ok(Json(ReconciliationPlan {
+        scope: scope.clone(),
+        region: api.region.clone(),
+        position,
+        digest: digest_of(&found.forks),
+        forks: fork_statuses(scope, found.forks),
+        fates,
+        trades,
+        rows: rows.collect(),
+        unheard: found.failed_regions.into_keys().collect(),
+    }))
 }
 
 fn fork_statuses(scope: &ScopeId, forks: ForksByRegion) -> Vec<ForkStatus> {
@@ -108,21 +82,16 @@ fn fork_statuses(scope: &ScopeId, forks: ForksByRegion) -> Vec<ForkStatus> {
 }
 
 pub(super) async fn journal(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    ApiCall { api, peer }: ApiCall,
     Query(q): Query<ScopeQuery>,
-) -> Response {
-    let handle = match api.scope_for_metadata(&peer, q.scope.as_deref(), q.group.as_deref()) {
-        Ok(handle) => handle,
-        Err(refusal) => return refusal.into_response(),
-    };
-    Json(Journal {
+) -> ApiResult<Json<Journal>> {
+    let handle = api.scope_for_metadata(&peer, &q)?;
+    Ok(Json(Journal {
         scope: handle.sink.scope().clone(),
         region: api.region.clone(),
         ranges: handle.sink.journal(),
         forks: handle.sink.view().forks,
-    })
-    .into_response()
+    }))
 }
 
 /// Converts a fork's candle for display. No proof covers a fork, so only the candle's own `complete` flag counts.

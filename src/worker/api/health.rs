@@ -1,8 +1,8 @@
 //! The routes for load balancers and Prometheus.
 
-use super::{ErrorResponse, ScopeQuery, WorkerApi, problem};
+use super::{ApiCall, ApiResult, ErrorResponse, ScopeQuery, WorkerApi, problem};
 use crate::replication::access::Denied;
-use axum::extract::{ConnectInfo, Query, Request, State};
+use axum::extract::{Query, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -14,9 +14,9 @@ use cryptorun_core::model::users;
 use cryptorun_core::types::feature::HEALTH_ROLE_SINCE;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::PartitionState;
 use cryptorun_platform::metrics::CONTENT_TYPE;
-use cryptorun_platform::net::Peer;
 use cryptorun_platform::settings::parse_seconds;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -35,8 +35,7 @@ pub(super) fn routes() -> Router<WorkerApi> {
 /// Rejects a client whose certificate is known to have no role. Other errors let the request pass, so that a worker
 /// that has not reached the cluster can still be scraped.
 pub(super) async fn guard(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    ApiCall { api, peer }: ApiCall,
     request: Request,
     next: Next,
 ) -> Response {
@@ -49,16 +48,13 @@ pub(super) async fn guard(
 }
 
 async fn ready(State(api): State<WorkerApi>) -> Response {
-    let reason = api.session.trouble();
-    match api.session.answered_ago() {
+    match (api.session.answered_ago(), api.session.trouble()) {
         // Once the cluster has responded, the stored data stays readable even if the session is lost later.
-        Some(_) => match reason {
-            None => "ready\n".into_response(),
-            Some(reason) => {
-                format!("ready\nno session with the cluster: {reason}\n").into_response()
-            }
-        },
-        None => {
+        (Some(_), None) => "ready\n".into_response(),
+        (Some(_), Some(reason)) => {
+            format!("ready\nno session with the cluster: {reason}\n").into_response()
+        }
+        (None, reason) => {
             let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
             let text = format!("no session with the cluster yet{reason}\n");
             (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
@@ -82,34 +78,27 @@ struct LagQuery {
     max: Option<String>,
 }
 
-async fn lag(State(api): State<WorkerApi>, Query(q): Query<LagQuery>) -> Response {
+async fn lag(State(api): State<WorkerApi>, Query(q): Query<LagQuery>) -> ApiResult<Response> {
     let tier = q.tier.as_deref().unwrap_or(Tier::Warm.as_str());
     if !api.handles.keys().any(|scope| scope.tier.as_str() == tier) {
         let text = format!("this worker serves no scope of tier {tier}");
-        return problem(404, "no_such_scope", &text).into_response();
+        return Err(problem(404, "no_such_scope", text));
     }
     let scope = q.scope.or_else(|| {
         let group = q.group.as_deref().unwrap_or("global");
         (tier != Tier::Warm.as_str()).then(|| format!("{tier}/{group}"))
     });
-    let handle = match api.find_scope(scope.as_deref(), q.group.as_deref()) {
-        Ok(handle) => handle,
-        Err(refusal) => return refusal.into_response(),
-    };
-    let max = match q.max.as_deref().map(parse_seconds).transpose() {
-        Ok(max) => max.map(Millis::from),
-        Err(reason) => {
-            let text = format!("max {reason}, for example 90s");
-            return problem(400, "malformed_span", &text).into_response();
-        }
-    };
+    let handle = api.find_scope(scope.as_deref(), q.group.as_deref())?;
+    let max = q.max.as_deref().map(parse_seconds).transpose().map_err(|reason| {
+        problem(400, "malformed_span", format!("max {reason}, for example 90s"))
+    })?;
     api.session.wait_for_time().await;
     let staleness = api.provenance(handle).staleness;
-    let status = match max.is_some_and(|max| staleness > max) {
+    let status = match max.is_some_and(|max| staleness > Millis::from(max)) {
         true => StatusCode::SERVICE_UNAVAILABLE,
         false => StatusCode::OK,
     };
-    (status, format!("{}.{:03}\n", staleness.0 / 1000, staleness.0 % 1000)).into_response()
+    Ok((status, format!("{}.{:03}\n", staleness.0 / 1000, staleness.0 % 1000)).into_response())
 }
 
 async fn partition(State(api): State<WorkerApi>) -> Json<PartitionState> {
@@ -129,7 +118,7 @@ struct Health {
 struct ScopeHealth {
     role: Role,
     authority: &'static str,
-    token: cryptorun_core::types::token::Token,
+    token: Token,
     position: u64,
     staleness: Millis,
     /// Why the scope is read-only, or why its hash chain cannot be trusted.
@@ -152,16 +141,12 @@ async fn health_page(State(api): State<WorkerApi>) -> Json<Health> {
         };
         (scope.clone(), health)
     });
+    let lagging = api.lagging_links().into_iter().filter(|(_, is_lagging)| *is_lagging);
     Json(Health {
         region: api.region.clone(),
         partition: api.partition(),
         scopes: scopes.collect(),
-        lagging: api
-            .lagging_links()
-            .into_iter()
-            .filter(|it| it.1)
-            .map(|((tier, from), _)| format!("{tier} from {from}"))
-            .collect(),
+        lagging: lagging.map(|((tier, from), _)| format!("{tier} from {from}")).collect(),
     })
 }
 

@@ -1,16 +1,17 @@
 //! Routes for this region's live trades and quotes, whichever region received them from the venue.
 
-use super::{DEFAULT_ROW_LIMIT, ErrorResponse, ROWS_MAX, WorkerApi, parse_query, problem, source};
+use super::{
+    ApiCall, ApiResult, DEFAULT_ROW_LIMIT, ErrorResponse, Params, ROWS_MAX, WorkerApi, problem,
+    source,
+};
 use crate::ingest::decimal::render;
-use crate::ingest::model::{IdRange, Level, Source, Symbol, VenueId};
+use crate::ingest::model::{IdRange, Level, Source, Symbol};
 use crate::tiers::hot::{
     self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
     UNCERTAIN_US,
 };
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, Query, State};
-use axum::response::{IntoResponse, Response};
+use axum::extract::State;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{
     BestPrices, HotComparison, HotPairs, HotQuote, HotReconciliation, HotStream, HotTrade,
@@ -18,7 +19,6 @@ use cryptorun_core::wire::{
 };
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
-use std::collections::BTreeSet;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -31,24 +31,16 @@ pub(super) struct TradesQuery {
 }
 
 pub(super) async fn trades(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<TradesQuery>, QueryRejection>,
-) -> Response {
-    let response = async {
-        let q = parse_query(query)?;
-        let (source, limit) = (
-            api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?),
-            q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX),
-        );
-        let mut view = readable_stream(&api, &peer, source, limit)?;
-        if let Some(after) = q.after {
-            let past = api.hot.read_with_evicted(&view.source, after, limit).await;
-            view = past.unwrap_or(view);
-        }
-        Ok::<_, ErrorResponse>(Json(describe_stream(&api, view)).into_response())
-    };
-    response.await.unwrap_or_else(ErrorResponse::into_response)
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<TradesQuery>,
+) -> ApiResult<Json<HotStream>> {
+    let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
+    let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
+    let mut view = readable_stream(&api, &peer, source, limit)?;
+    if let Some(after) = q.after {
+        view = api.hot.read_with_evicted(&view.source, after, limit).await.unwrap_or(view);
+    }
+    Ok(Json(describe_stream(&api, view)))
 }
 
 /// Returns a source's recent trades, if the source is followed here and residency allows it in the peer's region.
@@ -57,7 +49,7 @@ pub(super) fn readable_stream(
     peer: &Peer,
     source: Source,
     limit: usize,
-) -> Result<StreamView, ErrorResponse> {
+) -> ApiResult<StreamView> {
     let view = api.hot.read(&source, None, limit);
     let view = view.ok_or_else(|| unknown_source_error(api, peer, &source))?;
     api.hot.check_residency(&source, &peer.id.region)?;
@@ -67,30 +59,22 @@ pub(super) fn readable_stream(
 /// Returns the followed sources that residency allows in the peer's region, without their trades.
 fn readable_streams(api: &WorkerApi, peer: &Peer) -> Vec<StreamView> {
     let mut streams = api.hot.streams();
-    streams.retain(|view| api.hot.check_residency(&view.source, &peer.id.region).is_ok());
+    streams.retain(|view| api.may_send(&view.source, peer));
     streams
 }
 
 fn unknown_source_error(api: &WorkerApi, peer: &Peer, source: &Source) -> ErrorResponse {
     let streams = readable_streams(api, peer);
-    let symbols = streams.iter().map(|view| view.source.symbol.to_string());
-    let text = format!(
-        "{} follows no trades of {}; it follows: {}",
-        api.region,
-        source.symbol,
-        symbols.collect::<Vec<_>>().join(", ")
-    );
-    problem(400, "unknown_symbol", &text)
+    let symbols: Vec<&str> = streams.iter().map(|view| view.source.symbol.as_str()).collect();
+    let (region, symbol, symbols) = (&api.region, &source.symbol, symbols.join(", "));
+    let text = format!("{region} follows no trades of {symbol}; it follows: {symbols}");
+    problem(400, "unknown_symbol", text)
 }
 
 /// Returns the gaps and lag of each source, without its trades.
-pub(super) async fn streams(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-) -> Json<Vec<HotStream>> {
-    Json(
-        readable_streams(&api, &peer).into_iter().map(|view| describe_stream(&api, view)).collect(),
-    )
+pub(super) async fn streams(ApiCall { api, peer }: ApiCall) -> Json<Vec<HotStream>> {
+    let streams = readable_streams(&api, &peer).into_iter();
+    Json(streams.map(|view| describe_stream(&api, view)).collect())
 }
 
 fn describe_stream(api: &WorkerApi, view: StreamView) -> HotStream {
@@ -134,20 +118,16 @@ pub(super) struct PairsQuery {
 
 /// Returns the pairs that each venue lists, and those that this worker follows.
 pub(super) async fn pairs(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<PairsQuery>, QueryRejection>,
-) -> Result<Json<Vec<HotPairs>>, ErrorResponse> {
-    let quote = parse_query(query)?.quote;
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<PairsQuery>,
+) -> ApiResult<Json<Vec<HotPairs>>> {
     let wanted = |symbol: &&Symbol| {
-        quote.as_deref().is_none_or(|quote| symbol.quote().eq_ignore_ascii_case(quote))
+        q.quote.as_deref().is_none_or(|quote| symbol.quote().eq_ignore_ascii_case(quote))
     };
     let known = sources(&api, &peer);
-    let listed = |(venue, listed): (VenueId, Result<BTreeSet<Symbol>, String>)| {
-        let (listed, why) = match listed {
-            Ok(listed) => (listed, None),
-            Err(why) => (BTreeSet::new(), Some(why)),
-        };
+    let listed = api.hot.pairs().await.into_iter().map(|(venue, listed)| {
+        let why = listed.as_ref().err().map(ToString::to_string);
+        let listed = listed.unwrap_or_default();
         let of_venue = known.iter().filter(|source| source.venue == venue);
         let followed = of_venue.map(|source| &source.symbol).filter(wanted);
         HotPairs {
@@ -157,8 +137,8 @@ pub(super) async fn pairs(
             followed: followed.map(ToString::to_string).collect(),
             why,
         }
-    };
-    Ok(Json(api.hot.pairs().await.into_iter().map(listed).collect()))
+    });
+    Ok(Json(listed.collect()))
 }
 
 /// Returns the state of the running or most recent trade comparison with other regions.
@@ -190,34 +170,27 @@ pub(super) struct QuotesQuery {
 
 /// Returns the best bid and ask of one symbol or of all. For each symbol, the preferred venue comes first.
 pub(super) async fn quotes(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<QuotesQuery>, QueryRejection>,
-) -> Response {
-    let response = || {
-        let q = parse_query(query)?;
-        let sources: Vec<Source> = match q.symbol {
-            Some(symbol) => {
-                let asked = source(q.venue.as_deref(), &symbol)?;
-                let mut sources = sources(&api, &peer);
-                sources.retain(|source| {
-                    let venue = q.venue.is_none() || source.venue == asked.venue;
-                    let there = Source { venue: source.venue, symbol: asked.symbol.clone() };
-                    venue && *source == api.hot.resolve(there)
-                });
-                if sources.is_empty() {
-                    sources.push(readable_stream(&api, &peer, asked, 0)?.source);
-                }
-                sources
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<QuotesQuery>,
+) -> ApiResult<Json<Vec<HotQuote>>> {
+    let sources: Vec<Source> = match q.symbol {
+        Some(symbol) => {
+            let asked = source(q.venue.as_deref(), &symbol)?;
+            let mut sources = sources(&api, &peer);
+            sources.retain(|source| {
+                let venue = q.venue.is_none() || source.venue == asked.venue;
+                let there = Source { venue: source.venue, symbol: asked.symbol.clone() };
+                venue && *source == api.hot.resolve(there)
+            });
+            if sources.is_empty() {
+                sources.push(readable_stream(&api, &peer, asked, 0)?.source);
             }
-            None => sources(&api, &peer),
-        };
-        let quotes = api.hot.ranked_quotes(sources).into_iter();
-        let quotes: Vec<HotQuote> =
-            quotes.map(|(source, offer)| describe_quote(&api, &source, offer)).collect();
-        Ok::<_, ErrorResponse>(Json(quotes).into_response())
+            sources
+        }
+        None => sources(&api, &peer),
     };
-    response().unwrap_or_else(ErrorResponse::into_response)
+    let quotes = api.hot.ranked_quotes(sources).into_iter();
+    Ok(Json(quotes.map(|(source, offer)| describe_quote(&api, &source, offer)).collect()))
 }
 
 fn sources(api: &WorkerApi, peer: &Peer) -> Vec<Source> {

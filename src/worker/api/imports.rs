@@ -1,11 +1,10 @@
 //! The routes that import trades, list imports and revert them.
 
-use super::cold::{send_audit_entry, tables_of, writable_tables};
-use super::{ErrorResponse, WorkerApi, parse_query, problem};
+use super::cold::{audit, tables_of, writable_tables};
+use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob};
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, Query, State};
+use axum::extract::State;
 use bytes::Bytes;
 use cryptorun_archive::import::batch::{self, FUTURE_TOLERANCE_US, Group};
 use cryptorun_archive::responses::{ImportProgress, ImportStatus};
@@ -14,7 +13,6 @@ use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::ImportedRows;
-use cryptorun_platform::net::Peer;
 use serde::Deserialize;
 
 /// Maximum sources named in an audit entry.
@@ -55,31 +53,28 @@ impl From<BatchImportError> for ErrorResponse {
             BatchImportError::NoImport(_) => (404, "no_such_import"),
             BatchImportError::Failed(_) => (500, "store"),
         };
-        problem(status, kind, &error.to_string())
+        problem(status, kind, error)
     }
 }
 
 /// Adds a batch to the trades table, and responds once a second region has the batch.
 pub(super) async fn import(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<ImportQuery>, QueryRejection>,
+    ApiCall { api, peer }: ApiCall,
+    query: ApiResult<Params<ImportQuery>>,
     body: Bytes,
-) -> Result<Json<Vec<ImportedRows>>, ErrorResponse> {
-    let q = parse_query(query)?;
+) -> ApiResult<Json<Vec<ImportedRows>>> {
+    let Params(q) = query?;
     let (handle, replica) = writable_tables(&api, &q.scope)?;
     let scope = handle.sink.scope();
     let id = checked_id(q.id.unwrap_or_else(|| batch::import_id(api.platform.random.next_u64())))?;
     let (worker, admitted_to) = (api.clone(), scope.clone());
     let decode = move || {
         let malformed = |reason| {
-            problem(400, "malformed", &format!("the body is not a batch of trades: {reason}"))
+            problem(400, "malformed", format!("the body is not a batch of trades: {reason}"))
         };
         let groups = batch::decode(&body).map_err(malformed)?;
-        groups
-            .iter()
-            .try_for_each(|group| validate_group(&worker, &admitted_to, group))
-            .map(|()| groups)
+        let checked = groups.iter().try_for_each(|it| validate_group(&worker, &admitted_to, it));
+        checked.map(|()| groups)
     };
     let groups =
         replica.copier.versions.run_blocking(decode).await.ok_or(BatchImportError::NotWriter)??;
@@ -99,12 +94,9 @@ pub(super) async fn import(
         is_dry: q.dry_run,
         skips_conflicts: q.skip_conflicts,
     };
-    let audit = async || send_audit_entry(&api, &peer, scope, "import", detail).await;
-    let rows = replica
-        .copier
-        .submit(&handle.sink, &api.session, ImportJob::Batch(batch), audit)
-        .await?
-        .rows;
+    let record = async || audit(&api, &peer, scope, "import", detail).await;
+    let job = ImportJob::Batch(batch);
+    let rows = replica.copier.submit(&handle.sink, &api.session, job, record).await?.rows;
     for ImportedRows { source, new, .. } in rows.iter().filter(|it| !q.dry_run && it.new > 0) {
         tracing::info!(%scope, id, source, new, by = %peer.id, "imported");
     }
@@ -114,30 +106,23 @@ pub(super) async fn import(
 /// Runs one step of rebuilding the candles that imports and reverts have made stale.
 pub(super) async fn finish(
     State(api): State<WorkerApi>,
-    query: Result<Query<StepQuery>, QueryRejection>,
-) -> Result<Json<ImportProgress>, ErrorResponse> {
-    let (handle, replica) = writable_tables(&api, &parse_query(query)?.scope)?;
-    let reply = replica
-        .copier
-        .submit(&handle.sink, &api.session, ImportJob::Rebuild, async || Ok(()))
-        .await?;
+    Params(q): Params<StepQuery>,
+) -> ApiResult<Json<ImportProgress>> {
+    let (handle, replica) = writable_tables(&api, &q.scope)?;
+    let (job, no_audit) = (ImportJob::Rebuild, async || Ok(()));
+    let reply = replica.copier.submit(&handle.sink, &api.session, job, no_audit).await?;
     Ok(Json(ImportProgress { done: !reply.has_more }))
 }
 
 /// Runs one step of removing an import's rows.
 pub(super) async fn revert(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<StepQuery>, QueryRejection>,
-) -> Result<Json<ImportProgress>, ErrorResponse> {
-    let q = parse_query(query)?;
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<StepQuery>,
+) -> ApiResult<Json<ImportProgress>> {
     let ((handle, replica), id) =
         (writable_tables(&api, &q.scope)?, checked_id(q.id.unwrap_or_default())?);
-    let imports = replica.copier.versions.run_query(|store| store.imports()).await;
-    let import = imports
-        .map_err(|error| problem(500, "store", &error.to_string()))?
-        .into_iter()
-        .find(|it| it.id == id);
+    let imports = replica.copier.versions.run_query(|store| store.imports()).await?;
+    let import = imports.into_iter().find(|it| it.id == id);
     let import = import.ok_or_else(|| BatchImportError::NoImport(id.clone()))?;
     if import.state == "reverted" {
         return Ok(Json(ImportProgress { done: true }));
@@ -145,24 +130,20 @@ pub(super) async fn revert(
     let trades: u64 = import.rows.values().sum();
     let content = format!("of {:?} by {}, {trades} trades", import.name, import.by);
     let detail = audit_detail(&api, handle.sink.scope(), &id, &content);
-    let audit =
-        async || send_audit_entry(&api, &peer, handle.sink.scope(), "revert_import", detail).await;
+    let record = async || audit(&api, &peer, handle.sink.scope(), "revert_import", detail).await;
     let note = ImportNote { id, by: peer.id.id.clone(), reverts: true, ..ImportNote::default() };
     let reply =
-        replica.copier.submit(&handle.sink, &api.session, ImportJob::Revert(note), audit).await?;
+        replica.copier.submit(&handle.sink, &api.session, ImportJob::Revert(note), record).await?;
     Ok(Json(ImportProgress { done: !reply.has_more }))
 }
 
 pub(super) async fn list(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<StepQuery>, QueryRejection>,
-) -> Result<Json<Vec<ImportStatus>>, ErrorResponse> {
-    let q = parse_query(query)?;
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<StepQuery>,
+) -> ApiResult<Json<Vec<ImportStatus>>> {
     api.scope_for_rows(&peer, Some(&q.scope), None)?;
-    let imports =
-        tables_of(&api, &q.scope)?.1.copier.versions.run_query(|store| store.imports()).await;
-    let mut imports = imports.map_err(|error| problem(500, "store", &error.to_string()))?;
+    let (_, replica) = tables_of(&api, &q.scope)?;
+    let mut imports = replica.copier.versions.run_query(|store| store.imports()).await?;
     imports.retain(|it| q.id.as_ref().is_none_or(|id| id.eq_ignore_ascii_case(&it.id)));
     Ok(Json(imports))
 }
@@ -176,23 +157,17 @@ fn audit_detail(api: &WorkerApi, scope: &ScopeId, id: &str, content: &str) -> St
     }
 }
 
-fn checked_id(text: String) -> Result<String, ErrorResponse> {
-    batch::parse_import_id(&text).map_err(|reason| problem(400, "malformed_query", &reason))
+fn checked_id(text: String) -> ApiResult<String> {
+    batch::parse_import_id(&text).map_err(|reason| problem(400, "malformed_query", reason))
 }
 
 /// Rejects future times, ids that contradict the live trades, and a resident symbol in a scope that is replicated
 /// outside the symbol's region.
-pub(super) fn validate_group(
-    api: &WorkerApi,
-    scope: &ScopeId,
-    group: &Group,
-) -> Result<(), ErrorResponse> {
+pub(super) fn validate_group(api: &WorkerApi, scope: &ScopeId, group: &Group) -> ApiResult<()> {
     let name = group.source();
-    let live = api
-        .hot
-        .sources()
-        .iter()
-        .find(|it| it.symbol == group.symbol && it.venue.as_str() == group.venue.as_str());
+    let mut sources = api.hot.sources().iter();
+    let live =
+        sources.find(|it| it.symbol == group.symbol && it.venue.as_str() == group.venue.as_str());
     let home = match live {
         Some(source) => api.hot.home_of(source),
         None => api.hot.ledger().resident_elsewhere(&name),
@@ -201,25 +176,19 @@ pub(super) fn validate_group(
         let text = format!(
             "{name} must stay in {home}, and {scope} does not: name its own scope with --group"
         );
-        return Err(problem(403, "residency", &text));
+        return Err(problem(403, "residency", text));
     }
     let latest_us = api.session.cluster_time().0 * 1000 + FUTURE_TOLERANCE_US;
     if let Some(trade) = group.trades.iter().find(|it| it.at_us > latest_us) {
-        let text = format!(
-            "{name}: {} is in the future; check --unit and --zone",
-            WallTime(trade.at_us / 1000)
-        );
-        return Err(problem(400, "future_time", &text));
+        let at = WallTime(trade.at_us / 1000);
+        let text = format!("{name}: {at} is in the future; check --unit and --zone");
+        return Err(problem(400, "future_time", text));
     }
     let numbered =
         group.trades.iter().filter(|_| group.covers.is_empty()).map(|it| (it.id, it.at_us));
-    match live.and_then(|source| api.hot.ledger().contradiction(source, numbered)) {
-        Some(reason) => {
-            let text = format!(
-                "{name}: {reason}; name another market with --source, or pass --without-ids"
-            );
-            Err(problem(409, "other_trade", &text))
-        }
-        None => Ok(()),
-    }
+    let contradiction = live.and_then(|source| api.hot.ledger().contradiction(source, numbered));
+    let Some(reason) = contradiction else { return Ok(()) };
+    let text =
+        format!("{name}: {reason}; name another market with --source, or pass --without-ids");
+    Err(problem(409, "other_trade", text))
 }

@@ -7,7 +7,10 @@ pub(super) mod factors;
 pub(super) mod live;
 mod query;
 
-use super::{ErrorResponse, ScopeData, ScopeHandle, WorkerApi, parse_query, problem};
+use super::{
+    ApiCall, ApiResult, ErrorResponse, Params, ScopeData, ScopeHandle, WorkerApi, problem,
+    with_headers,
+};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
@@ -15,12 +18,11 @@ use crate::query::candles::{CandleReader, selects};
 use crate::query::history::{FileCache, TableSnapshot};
 use crate::query::limit::{CandleChunks, RowLimit};
 use crate::query::timelines::{self, QualitySummary};
+use crate::run_blocking;
 use crate::tiers::cold::writer::to_table_trade;
 use crate::tiers::cold::{TRADES, last_replicated_seq};
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, Query, State};
-use axum::http::{HeaderValue, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use cryptorun_archive::export::{Encoder, ExportFormat, ExportRow};
 use cryptorun_archive::import::batch::synthetic_id_at;
@@ -36,7 +38,7 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use query::{RowsQuery, time};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 
 /// Maximum chunks processed concurrently, across all requests.
 const THREADS_MAX: usize = 2;
@@ -75,18 +77,17 @@ struct Scopes {
 impl From<QueryError> for ErrorResponse {
     fn from(error: QueryError) -> Self {
         match error {
-            QueryError::Expired(_) => problem(400, "too_old", &error.to_string()),
-            _ => problem(503, "unreadable", &error.to_string()),
+            QueryError::Expired(_) => problem(400, "too_old", error),
+            _ => problem(503, "unreadable", error),
         }
     }
 }
 
 pub(super) async fn candles(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<RowsQuery>, QueryRejection>,
-) -> Result<Response, ErrorResponse> {
-    let (q, now) = (parse_query(query)?, api.session.reader_time());
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<RowsQuery>,
+) -> ApiResult<Response> {
+    let now = api.session.reader_time();
     let (interval, at) = (query::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
     let scopes = api.scopes(&peer, q.group.as_deref(), at.is_none())?;
     let mut selection = q.selection(now)?;
@@ -121,42 +122,30 @@ pub(super) async fn candles(
 }
 
 pub(super) async fn trades(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<RowsQuery>, QueryRejection>,
-) -> Result<Response, ErrorResponse> {
-    let (q, now) = (parse_query(query)?, api.session.reader_time());
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<RowsQuery>,
+) -> ApiResult<Response> {
+    let now = api.session.reader_time();
     if q.interval.is_some() || q.limit.is_some() {
-        return Err(problem(
-            400,
-            "malformed_query",
-            "trades are selected by since and until, not by interval or limit",
-        ));
+        let text = "trades are selected by since and until, not by interval or limit";
+        return Err(problem(400, "malformed_query", text));
     }
     let (scopes, at) = (api.scopes(&peer, q.group.as_deref(), false)?, time(q.at.as_deref(), now)?);
     let mut selection = q.selection(now)?;
     if q.since.is_none() {
-        selection.times.start = selection
-            .times
-            .end
-            .min(at.unwrap_or(now).0 * 1000)
-            .saturating_sub(Interval::Hour.micros());
+        let end_us = selection.times.end.min(at.unwrap_or(now).0 * 1000);
+        selection.times.start = end_us.saturating_sub(Interval::Hour.micros());
     }
     let history = api.history(&scopes, at).await?.ok_or(QueryError::Stopped)?;
     query::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
     let watermark = api.provenance(&scopes.main).watermark;
-    let may_read_hot =
-        api.access.check_read(&peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).is_ok();
     // The trades table can lack only trades from around the time of its last version or later.
     let written_us = history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(watermark.0) * 1000);
     let reads_live = at.is_none()
-        && may_read_hot
+        && api.check_tier(&peer, Tier::Hot).is_ok()
         && selection.times.end.saturating_add(Interval::Hour.micros()) > written_us;
-    let origin = api.origin(
-        &scopes,
-        Some(&history),
-        api.summary_of_trades(&scopes, &history, &selection, reads_live),
-    );
+    let summary = api.summary_of_trades(&scopes, &history, &selection, reads_live);
+    let origin = api.origin(&scopes, Some(&history), summary);
     let newest = |source: &Source| {
         history.ids.get(&source.to_string())?.within(&IdSet::span(0, synthetic_id_at(0) - 1)).last()
     };
@@ -170,19 +159,10 @@ pub(super) async fn trades(
 
 impl WorkerApi {
     /// Returns the scopes of a group that the peer may read; only the cold scope unless `wants_warm` is set.
-    fn scopes(
-        &self,
-        peer: &Peer,
-        group: Option<&str>,
-        wants_warm: bool,
-    ) -> Result<Scopes, ErrorResponse> {
+    fn scopes(&self, peer: &Peer, group: Option<&str>, wants_warm: bool) -> ApiResult<Scopes> {
         let of = |tier| {
-            self.scope_for_rows(
-                peer,
-                Some(&ScopeId::new(tier, group.unwrap_or("global")).to_string()),
-                None,
-            )
-            .cloned()
+            let scope = ScopeId::new(tier, group.unwrap_or("global")).to_string();
+            self.scope_for_rows(peer, Some(&scope), None).cloned()
         };
         match (wants_warm.then(|| of(Tier::Warm)), of(Tier::Cold)) {
             (Some(Ok(warm)), cold) => {
@@ -201,11 +181,8 @@ impl WorkerApi {
         let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) = &scopes.cold else {
             return Ok(None);
         };
-        let (copier, cache, settled) = (
-            Arc::clone(&replica.copier),
-            Arc::clone(&self.reads.files),
-            last_replicated_seq(sink, &self.session),
-        );
+        let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.reads.files));
+        let settled = last_replicated_seq(sink, &self.session);
         self.offload(move || TableSnapshot::open(copier, cache, settled, at)).await.map(Some)
     }
 
@@ -261,24 +238,21 @@ impl WorkerApi {
         history: Option<&TableSnapshot>,
         summary: QualitySummary,
     ) -> DataOrigin {
-        let (facts, QualitySummary { proven_to, doubt, withheld }) =
-            (self.provenance(&scopes.main), summary);
+        let QualitySummary { proven_to, doubt, withheld } = summary;
+        let facts = self.aged_by_proof(self.provenance(&scopes.main), proven_to);
+        let versions = history.into_iter().flat_map(|it| &it.versions);
         DataOrigin {
             region: self.region.clone(),
             authority: facts.authority.to_owned(),
             token: facts.token,
             position: scopes.main.sink.view().end,
-            staleness: proven_to.map_or(facts.staleness, |at| self.age(at)),
+            staleness: facts.staleness,
             proven_to,
             quality: Some(Quality::of(doubt)),
             reason: UnprovenReason::reason(doubt).to_owned(),
             withheld,
             watermark: facts.watermark,
-            tables: history
-                .iter()
-                .flat_map(|it| &it.versions)
-                .map(|(table, it)| ((*table).to_owned(), it.0))
-                .collect(),
+            tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),
         }
     }
 
@@ -287,34 +261,22 @@ impl WorkerApi {
         peer: &'a Peer,
         history: Option<&'a TableSnapshot>,
     ) -> impl Iterator<Item = String> {
-        let live = self
-            .hot
-            .sources()
-            .iter()
-            .filter(|it| self.hot.check_residency(it, &peer.id.region).is_ok());
-        live.map(ToString::to_string)
-            .chain(history.into_iter().flat_map(|it| it.ids.keys().cloned()))
+        let live = self.hot.sources().iter().filter(|it| self.may_send(it, peer));
+        let stored = history.into_iter().flat_map(|it| it.ids.keys().cloned());
+        live.map(ToString::to_string).chain(stored)
     }
 
     /// Returns a source's trades above an id from the hot tier.
     fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Chunks<TableTrade> {
-        let page = |(api, source, after, times): (
-            WorkerApi,
-            Source,
-            Option<u64>,
-            std::ops::Range<u64>,
-        )| async move {
-            let view = api.hot.read_with_evicted(&source, after?, LIVE_PAGE_TRADES).await?;
+        let start = (Arc::clone(&self.hot), source, Some(after), selection.times.clone());
+        let pages = stream::unfold(start, |(hot, source, after, times)| async move {
+            let view = hot.read_with_evicted(&source, after?, LIVE_PAGE_TRADES).await?;
             let next = view.trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.trade.id);
-            let trades = view
-                .trades
-                .iter()
-                .filter(|it| times.contains(&it.trade.at_us))
-                .map(|it| to_table_trade(&it.trade));
-            let trades: Vec<TableTrade> = trades.collect();
-            Some((Ok(trades), (api, source, next, times)))
-        };
-        stream::unfold((self.clone(), source, Some(after), selection.times.clone()), page).boxed()
+            let selected = view.trades.iter().filter(|it| times.contains(&it.trade.at_us));
+            let trades: Vec<TableTrade> = selected.map(|it| to_table_trade(&it.trade)).collect();
+            Some((Ok(trades), (hot, source, next, times)))
+        });
+        pages.boxed()
     }
 
     /// Runs blocking work on a blocking thread, limited to [`THREADS_MAX`] at a time.
@@ -323,13 +285,11 @@ impl WorkerApi {
         work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
     ) -> Result<T, QueryError> {
         let turn = Arc::clone(&self.reads.threads).acquire_owned().await;
-        let (reply, result) = oneshot::channel();
         let work = move || {
-            drop(reply.send(work()));
-            drop(turn);
+            let _turn = turn;
+            work()
         };
-        self.platform.spawn.blocking(Box::new(work)).await;
-        result.await.map_err(|_| QueryError::Stopped)?
+        run_blocking(&*self.platform.spawn, work).await.ok_or(QueryError::Stopped)?
     }
 
     fn chunks<R: Send + 'static>(
@@ -348,7 +308,7 @@ impl WorkerApi {
         format: ExportFormat,
         origin: &DataOrigin,
         chunks: Chunks<R>,
-    ) -> Result<Response, ErrorResponse> {
+    ) -> ApiResult<Response> {
         let state = (self.clone(), chunks, Some(encoder::<R>(format, origin)?));
         let bytes = stream::try_unfold(state, |(api, mut chunks, encoder)| async move {
             let Some(mut encoder) = encoder else { return Ok(None) };
@@ -376,10 +336,10 @@ fn encoder<R: ExportRow>(
 
 /// Builds a response with the data's origin in its headers, because CSV has no other place for it.
 fn with_origin(format: ExportFormat, origin: &DataOrigin, body: Body) -> Response {
-    let mut response = ([(header::CONTENT_TYPE, format.media_type())], body).into_response();
+    let response = ([(header::CONTENT_TYPE, format.media_type())], body).into_response();
     let tables: Vec<String> =
         origin.tables.iter().map(|(table, version)| format!("{table}={version}")).collect();
-    for (name, value) in [
+    let headers = [
         ("x-cryptorun-region", origin.region.to_string()),
         ("x-cryptorun-authority", origin.authority.clone()),
         ("x-cryptorun-token", origin.token.to_string()),
@@ -389,10 +349,6 @@ fn with_origin(format: ExportFormat, origin: &DataOrigin, body: Body) -> Respons
         ("x-cryptorun-withheld", origin.withheld.len().to_string()),
         ("x-cryptorun-watermark", origin.watermark.to_string()),
         ("x-cryptorun-tables", tables.join(",")),
-    ] {
-        response.headers_mut().extend(
-            HeaderValue::from_str(&value).map(|it| (header::HeaderName::from_static(name), it)),
-        );
-    }
-    response
+    ];
+    with_headers(response, headers)
 }

@@ -100,6 +100,6 @@ async fn guard(
     api.session.wait_for_time().await;
     tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await.unwrap_or_else(|_| {
         let text = format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
-        problem(503, "too_slow", &text).into_response()
+        problem(503, "too_slow", text).into_response()
     })
 }

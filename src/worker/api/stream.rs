@@ -4,19 +4,17 @@
 //! event log in id order, and sends a `gap` event for ids that it cannot replay.
 
 use super::hot::{TradesQuery, quote, readable_stream, row};
-use super::{ErrorResponse, WorkerApi, parse_query, source};
+use super::{ApiCall, ApiResult, Params, WorkerApi, source};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
 use crate::tiers::hot::{HotChanges, ReceivedTrade};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::{HotQuote, IdSpan};
 use cryptorun_platform::net::Peer;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 use std::convert::Infallible;
 
 const REPLAY_PAGE_TRADES: usize = 10_000;
@@ -37,51 +35,32 @@ struct Subscription {
 
 /// Streams each trade with its id as the event id, including late trades, and each change of the best bid and ask.
 pub(super) async fn stream(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    ApiCall { api, peer }: ApiCall,
     headers: HeaderMap,
-    query: Result<Query<TradesQuery>, QueryRejection>,
-) -> Result<Response, ErrorResponse> {
-    let q = parse_query(query)?;
+    Params(q): Params<TradesQuery>,
+) -> ApiResult<Response> {
     let view =
         readable_stream(&api, &peer, api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?), 0)?;
     // A reconnecting browser sends the id of the last event that it received.
     let after =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
-    let events =
-        Subscription::new(api, peer, view.source, after, view.last).events().flat_map(stream::iter);
+    let (source, last) = (view.source, after.or(view.last));
+    let (next, changes) = (api.hot.offset_after(&source, after), api.hot.changes(source.venue));
+    let replayed = IdSet::new();
+    let subscription =
+        Subscription { api, peer, source, next, last, replayed, quote: None, changes };
+    let events = stream::unfold(subscription, Subscription::step).flat_map(stream::iter);
     Ok(Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default()).into_response())
 }
 
 impl Subscription {
-    fn new(
-        api: WorkerApi,
-        peer: Peer,
-        source: Source,
-        after: Option<u64>,
-        newest: Option<u64>,
-    ) -> Self {
-        let (next, changes) = (api.hot.offset_after(&source, after), api.hot.changes(source.venue));
-        let (last, replayed) = (after.or(newest), IdSet::new());
-        Self { api, peer, source, next, last, replayed, quote: None, changes }
-    }
-
-    fn events(self) -> impl Stream<Item = Vec<Event>> {
-        stream::unfold(self, Self::step)
-    }
-
     /// Waits for the next events. Returns `None` once the client may no longer read the source.
     async fn step(mut self) -> Option<(Vec<Event>, Self)> {
         loop {
-            self.api
-                .access
-                .check_read(&self.peer.id, Some(&ScopeId::new(Tier::Hot, "global")))
-                .ok()?;
+            self.api.check_tier(&self.peer, Tier::Hot).ok()?;
             self.api.hot.check_residency(&self.source, &self.peer.id.region).ok()?;
-            let mut events = match self
-                .next
-                .and_then(|next| self.api.hot.trades_from_offset(&self.source, next))
-            {
+            let in_memory = |next| self.api.hot.trades_from_offset(&self.source, next);
+            let mut events = match self.next.and_then(in_memory) {
                 Some((mut trades, next)) => {
                     self.next = Some(next);
                     trades.retain(|received| !self.replayed.remove(received.trade.id));
@@ -103,11 +82,8 @@ impl Subscription {
 
     async fn replay(&mut self) -> Option<Vec<Event>> {
         let end = self.api.hot.offset_after(&self.source, None);
-        let view = self
-            .api
-            .hot
-            .read_with_evicted(&self.source, self.last.unwrap_or(0), REPLAY_PAGE_TRADES)
-            .await?;
+        let after = self.last.unwrap_or(0);
+        let view = self.api.hot.read_with_evicted(&self.source, after, REPLAY_PAGE_TRADES).await?;
         self.next = end.filter(|_| view.trades.len() < REPLAY_PAGE_TRADES);
         self.replayed = IdSet::new();
         let mut events = Vec::new();
@@ -128,21 +104,15 @@ impl Subscription {
         let Some(first) = first else { return Vec::new() };
         let missing =
             IdSet::span(first, id - 1).without(&self.api.hot.ledger().not_issued(&self.source));
-        let gap = |ids: IdRange| {
-            Event::default()
-                .event("gap")
-                .json_data(IdSpan { first: ids.first, last: ids.last })
-                .ok()
+        let gap = |IdRange { first, last }| {
+            Event::default().event("gap").json_data(IdSpan { first, last }).ok()
         };
         missing.ranges().filter_map(gap).collect()
     }
 
     fn trade(&mut self, received: ReceivedTrade) -> Event {
         self.last = self.last.max(Some(received.trade.id));
-        Event::default()
-            .event("trade")
-            .id(received.trade.id.to_string())
-            .json_data(row(received))
-            .unwrap_or_default()
+        let event = Event::default().event("trade").id(received.trade.id.to_string());
+        event.json_data(row(received)).unwrap_or_default()
     }
 }

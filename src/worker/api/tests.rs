@@ -4,18 +4,17 @@ mod retention;
 
 use super::warm::unknown_symbol;
 use super::*;
-use crate::app::assembly::testkit::{TestWorkers, cold};
+use crate::app::assembly::testkit::{EAST, TestWorkers, cold};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::test_util::trade;
 use crate::replication::access::tests::{directive, id, table};
 use crate::tiers::warm::batch::tests::row;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use cryptorun_archive::import::batch::Group;
 use cryptorun_core::controller::directive::Directive;
-use cryptorun_core::model::users::PeopleTable;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::listener::{ListenerLimits, PlainListener};
@@ -25,7 +24,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 
-const EAST: &str = "us-east-1";
 const DATA_ROUTES: [&str; 9] = [
     "/v1/data/candles?symbols=BTC/USD&interval=1h",
     "/v1/data/factors",
@@ -58,14 +56,33 @@ fn api_of(worker: WorkerState) -> (WorkerApi, tempfile::TempDir) {
     (WorkerApi::new(worker, TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap()), folder)
 }
 
-async fn send(api: &WorkerApi, who: SpiffeId, method: hyper::Method, path: &str) -> Response {
+fn user(name: &str) -> SpiffeId {
+    id(Class::Person, name)
+}
+
+/// Keeps the warm and the cold scope in `us-east-1`.
+fn make_resident(api: &WorkerApi) {
+    let warm = Directive { rev: 2, ..directive(Some(EAST)) };
+    api.session.direct(vec![Directive { scope: cold(), ..warm.clone() }, warm]);
+}
+
+/// Serves `routes` on a free loopback port, and connects to it.
+async fn connect_to(routes: Router) -> TcpStream {
+    let port =
+        PlainListener::bind(([127, 0, 0, 1], 0).into(), ListenerLimits::default()).await.unwrap();
+    let client = TcpStream::connect(port.addr()).await.unwrap();
+    tokio::spawn(serve(port, routes, CancellationToken::new()));
+    client
+}
+
+async fn send(api: &WorkerApi, who: SpiffeId, method: Method, path: &str) -> Response {
     let peer = Peer::named(([127, 0, 0, 1], 1).into(), who);
     let request = hyper::Request::builder().method(method).uri(path).extension(ConnectInfo(peer));
     super::api(api.clone()).oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
 }
 
 async fn get_text(api: &WorkerApi, who: SpiffeId, path: &str) -> (u16, String) {
-    let response = send(api, who, hyper::Method::GET, path).await;
+    let response = send(api, who, Method::GET, path).await;
     let status = response.status().as_u16();
     let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
     (status, String::from_utf8_lossy(&body).into_owned())
@@ -76,41 +93,30 @@ async fn data_routes_reject_unknown_users() {
     let (api, _folder) = worker().await;
     let others = ["/v1/warm/forks", "/v1/beliefs", "/v1/certs"];
     for path in DATA_ROUTES.into_iter().chain(others) {
-        let (status, text) = get_text(&api, id(Class::Person, "ana"), path).await;
+        let (status, text) = get_text(&api, user("ana"), path).await;
         assert_eq!(status, 200, "{path}: {text}");
         assert_eq!(get_text(&api, id(Class::Worker, "w2"), path).await.0, 200, "{path}");
-        let (status, text) = get_text(&api, id(Class::Person, "eve"), path).await;
+        let (status, text) = get_text(&api, user("eve"), path).await;
         assert_eq!(status, 403, "{path}: {text}");
         assert!(text.contains("eve may not read here"), "{text}");
     }
     // Ana is removed from the user table while her certificate is still valid.
-    let PeopleTable { version, people } = table(2, &[("ben", None)]).table;
-    let cluster = table(2, &[]).cluster;
-    let updated = cryptorun_client::session::state::KnownPeople {
-        cluster,
-        table: PeopleTable { version, people },
-    };
-    api.session.set_people(updated);
-    assert_eq!(get_text(&api, id(Class::Person, "ana"), "/v1/journal").await.0, 403);
-    assert_eq!(
-        get_text(&api, id(Class::Person, "eve"), "/metrics").await.0,
-        200,
-        "below version 5"
-    );
+    api.session.set_people(table(2, &[("ben", None)]));
+    assert_eq!(get_text(&api, user("ana"), "/v1/journal").await.0, 403);
+    assert_eq!(get_text(&api, user("eve"), "/metrics").await.0, 200, "below version 5");
     api.session.direct(vec![Directive { cluster_version: 5, rev: 99, ..directive(None) }]);
     for (who, status) in [("eve", 403), ("ben", 200)] {
-        assert_eq!(get_text(&api, id(Class::Person, who), "/metrics").await.0, status);
+        assert_eq!(get_text(&api, user(who), "/metrics").await.0, status);
     }
 }
 
 #[tokio::test]
 async fn no_route_serves_resident_data_to_other_regions() {
     let (api, _folder) = worker().await;
-    let updated = Directive { rev: 2, ..directive(Some(EAST)) };
-    api.session.direct(vec![Directive { scope: cold(), ..updated.clone() }, updated]);
+    make_resident(&api);
     let west = SpiffeId::new("test.example", "trial", Class::Person, "us-west-2", "ana").unwrap();
     for path in DATA_ROUTES {
-        assert_eq!(get_text(&api, id(Class::Person, "ana"), path).await.0, 200, "{path}");
+        assert_eq!(get_text(&api, user("ana"), path).await.0, 200, "{path}");
         let (status, text) = get_text(&api, west.clone(), path).await;
         if ["/v1/journal", "/v1/warm/digest"].iter().any(|counts| path.starts_with(counts)) {
             assert_eq!(status, 200, "counts and hashes may be anywhere: {path}: {text}");
@@ -125,17 +131,16 @@ async fn no_route_serves_resident_data_to_other_regions() {
 #[tokio::test(start_paused = true)]
 async fn trades_response_includes_origin_and_missing_ids() {
     let (api, _folder) = worker().await;
-    let ana = || id(Class::Person, "ana");
     let (status, text) =
-        get_text(&api, ana(), "/v1/hot/trades?symbol=xbt/usd&after=1&limit=1").await;
+        get_text(&api, user("ana"), "/v1/hot/trades?symbol=xbt/usd&after=1&limit=1").await;
     let stream: HotStream = serde_json::from_str(&text).unwrap();
     assert_eq!((status, stream.last), (200, Some(4)), "{text}");
     assert_eq!(stream.missing, [IdSpan { first: 3, last: 3 }]);
     let rows: Vec<_> = stream.rows.iter().map(|row| (row.id, row.via.as_str())).collect();
     assert_eq!(rows, [(2, "feed")]);
-    let (status, text) = get_text(&api, ana(), "/v1/hot/trades?symbol=ETH/USD").await;
+    let (status, text) = get_text(&api, user("ana"), "/v1/hot/trades?symbol=ETH/USD").await;
     assert!(status == 400 && text.contains("it follows: BTC/USD"), "{text}");
-    let (_, text) = get_text(&api, ana(), "/v1/hot/streams").await;
+    let (_, text) = get_text(&api, user("ana"), "/v1/hot/streams").await;
     let streams: Vec<HotStream> = serde_json::from_str(&text).unwrap();
     assert_eq!(streams, [HotStream { rows: Vec::new(), ..stream }]);
 }
@@ -144,7 +149,7 @@ async fn trades_response_includes_origin_and_missing_ids() {
 async fn readiness_reports_why_there_is_no_session() {
     let (api, _folder) = worker().await;
     api.session.in_trouble("127.0.0.1:7400 was not asked: connection refused".to_owned());
-    let (status, text) = get_text(&api, id(Class::Person, "eve"), "/ready").await;
+    let (status, text) = get_text(&api, user("eve"), "/ready").await;
     assert_eq!(status, 503);
     assert_eq!(
         text,
@@ -155,7 +160,7 @@ async fn readiness_reports_why_there_is_no_session() {
 #[tokio::test]
 async fn admin_route_on_a_worker_returns_explanatory_404() {
     let (api, _folder) = worker().await;
-    let (status, text) = get_text(&api, id(Class::Person, "ana"), "/v1/status").await;
+    let (status, text) = get_text(&api, user("ana"), "/v1/status").await;
     assert_eq!(status, 404);
     assert!(text.contains("this is the worker of us-east-1"), "{text}");
 }
@@ -163,10 +168,7 @@ async fn admin_route_on_a_worker_returns_explanatory_404() {
 #[tokio::test]
 async fn unfinished_request_is_disconnected() {
     let (api, _folder) = worker().await;
-    let port =
-        PlainListener::bind(([127, 0, 0, 1], 0).into(), ListenerLimits::default()).await.unwrap();
-    let mut client = TcpStream::connect(port.addr()).await.unwrap();
-    tokio::spawn(serve(port, health(api), CancellationToken::new()));
+    let mut client = connect_to(health(api)).await;
     client.write_all(b"GET /live HTTP/1.1\r\nhost: w\r\n\r\n").await.unwrap();
     let mut received = Vec::new();
     while !received.ends_with(b"live\n") {
@@ -191,10 +193,7 @@ async fn a_response_is_not_produced_faster_than_its_client_reads() {
     };
     let routes = Router::new()
         .route("/", axum::routing::get(move || async move { Body::from_stream(chunks()) }));
-    let port =
-        PlainListener::bind(([127, 0, 0, 1], 0).into(), ListenerLimits::default()).await.unwrap();
-    let mut client = TcpStream::connect(port.addr()).await.unwrap();
-    tokio::spawn(serve(port, routes, CancellationToken::new()));
+    let mut client = connect_to(routes).await;
     client.write_all(b"GET / HTTP/1.1\r\nhost: w\r\n\r\n").await.unwrap();
     client.read_exact(&mut vec![0; 4 << 20]).await.unwrap();
     assert!(MEGABYTES.load(Ordering::Relaxed) < 100, "only the sockets' buffers are filled");
@@ -224,10 +223,8 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
     ];
     let mut known = table(2, &[]);
     for (name, role, tier, region) in grants {
-        known
-            .table
-            .people
-            .insert(name.into(), Person { grants: vec![Grant { role, tier, region }] });
+        let grants = vec![Grant { role, tier, region }];
+        known.table.people.insert(name.into(), Person { grants });
     }
     api.session.set_people(known);
     for route in routes::table() {
@@ -236,39 +233,29 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
         for (who, is_allowed) in [
             (id(Class::Node, "1"), reads),
             (id(Class::Worker, "w2"), reads),
-            (id(Class::Person, "eve"), false),
-            (id(Class::Person, "reader"), reads),
-            (id(Class::Person, "warm-reader"), reads && is_warm),
-            (id(Class::Person, "operator"), route.role < Role::Admin),
-            (id(Class::Person, "west-admin"), reads),
-            (id(Class::Person, "east-admin"), true),
+            (user("eve"), false),
+            (user("reader"), reads),
+            (user("warm-reader"), reads && is_warm),
+            (user("operator"), route.role < Role::Admin),
+            (user("west-admin"), reads),
+            (user("east-admin"), true),
         ] {
             // Request only candles, because streaming trades also requires access to the hot tier.
             let path = route.path.replace("/data/stream", "/data/stream?events=candles");
             let status = send(&api, who.clone(), route.method.clone(), &path).await.status();
-            assert_eq!(
-                status != 403,
-                is_allowed,
-                "{who} {} {}: {status}",
-                route.method,
-                route.path
-            );
+            let (method, path) = (&route.method, route.path);
+            assert_eq!(status != 403, is_allowed, "{who} {method} {path}: {status}");
         }
     }
-    let changes = routes::table().into_iter().filter(|route| route.method != hyper::Method::GET);
+    let changes = routes::table().into_iter().filter(|route| route.method != Method::GET);
     assert!(changes.into_iter().all(|route| route.role > Role::Reader));
 }
 
 #[tokio::test]
 async fn resumed_stream_replays_from_the_log_and_reports_gaps() {
     let (api, _folder) = worker().await;
-    let resumed = send(
-        &api,
-        id(Class::Person, "ana"),
-        hyper::Method::GET,
-        "/v1/hot/stream?symbol=BTC/USD&after=0",
-    )
-    .await;
+    let resumed =
+        send(&api, user("ana"), Method::GET, "/v1/hot/stream?symbol=BTC/USD&after=0").await;
     let mut body = resumed.into_body().into_data_stream();
     let mut events = Vec::new();
     while let Some(Ok(event)) = futures_util::StreamExt::next(&mut body).await {
@@ -296,8 +283,7 @@ async fn ids_that_contradict_the_live_sequence_cannot_be_imported() {
 #[tokio::test]
 async fn resident_symbol_cannot_be_imported_into_a_replicated_scope() {
     let (api, _folder) = worker().await;
-    let updated = Directive { rev: 2, ..directive(Some(EAST)) };
-    api.session.direct(vec![Directive { scope: cold(), ..updated.clone() }, updated]);
+    make_resident(&api);
     let (venue, symbol) = ("kraken".parse().unwrap(), "BTC/USD".parse().unwrap());
     let rows = Group { venue, symbol, covers: Vec::new(), trades: Vec::new() };
     let status = |scope: &str| {

@@ -1,8 +1,8 @@
 //! Routes for this region's warm candles, their digest and their cache statistics.
 
 use super::{
-    DEFAULT_ROW_LIMIT, ErrorResponse, ROWS_MAX, ScopeData, ScopeQuery, WAIT_MAX, WorkerApi,
-    parse_query, problem, source,
+    ApiCall, ApiResult, DEFAULT_ROW_LIMIT, ErrorResponse, Params, ROWS_MAX, ScopeData, ScopeQuery,
+    WAIT_MAX, problem, source, with_headers,
 };
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
@@ -12,15 +12,12 @@ use crate::tiers::warm::batch::state_name;
 use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::store::CandleDigest;
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, Query, State};
-use axum::http::HeaderValue;
+use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles as CandlesAnswer, WarmCache, WarmDigest};
-use cryptorun_platform::net::Peer;
 use cryptorun_platform::settings::parse_past_time;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -44,125 +41,90 @@ pub(super) struct CandlesQuery {
 }
 
 pub(super) async fn candles(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<CandlesQuery>, QueryRejection>,
-) -> Response {
-    let answer = async {
-        let q = parse_query(query)?;
-        let handle = api.scope_for_rows(&peer, q.scope.as_deref(), q.group.as_deref())?;
-        let candles = handle.candles()?;
-        let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
-        let at = |text: &Option<String>, default: u64| match text {
-            None => Ok(default),
-            Some(text) => text
-                .parse::<u64>()
-                .or_else(|_| parse_past_time(text, api.session.reader_time()).map(|at| at.0))
-                .map(|ms| ms.saturating_mul(1000))
-                .map_err(|reason| problem(400, "malformed_time", &reason)),
-        };
-        let (from, to) = (at(&q.from, 0)?, at(&q.to, i64::MAX.cast_unsigned())?);
-        if let Some(min) = q.min_position {
-            let wait = Duration::from_millis(q.wait_ms.unwrap_or(0)).min(WAIT_MAX);
-            wait_for_position(&handle.sink, min, wait).await?;
-        }
-        let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
-        let is_local = peer.id.region == api.region.as_str();
-        let found = minutes::latest(&api, candles, &source, from..to, limit, is_local).await;
-        let ServedMinutes { rows, withheld_us, position, proven_to, others } =
-            found.map_err(|e| problem(500, "store", &e.to_string()))?;
-        if !others.is_empty() {
-            return Err(unknown_symbol(&source.symbol, &others));
-        }
-        let mut provenance =
-            if is_local { api.local_provenance(handle) } else { api.provenance(handle) };
-        provenance.staleness = proven_to.map_or(provenance.staleness, |at| api.age(at));
-        if q.max_staleness_ms.is_some() && api.is_quarantined(handle, &api.region) {
-            let text = format!(
-                "the clock of {} is quarantined, so the data's age is unknown: read from another region",
-                api.region
-            );
-            return Err(problem(409, "clock_in_quarantine", &text));
-        }
-        if let Some(max) = q.max_staleness_ms
-            && provenance.staleness.0 > max
-        {
-            let text = format!(
-                "the data is {} old, and the request allows at most {}",
-                provenance.staleness,
-                Millis(max)
-            );
-            return Err(problem(409, "too_stale", &text));
-        }
-        let answer = CandlesAnswer {
-            withheld: withheld_us.into_iter().map(|open_us| WallTime(open_us / 1000)).collect(),
-            authority: provenance.authority.to_owned(),
-            token: provenance.token,
-            position,
-            staleness: provenance.staleness,
-            proven_to,
-            watermark: provenance.watermark,
-            rows: rows.iter().map(|(candle, doubt)| candle_row(candle, *doubt)).collect(),
-        };
-        let headers = [
-            ("x-cryptorun-authority", provenance.authority.to_owned()),
-            ("x-cryptorun-token", provenance.token.to_string()),
-            ("x-cryptorun-position", position.to_string()),
-            ("x-cryptorun-staleness-ms", provenance.staleness.0.to_string()),
-            ("x-cryptorun-watermark", provenance.watermark.to_string()),
-        ];
-        let mut response = Json(answer).into_response();
-        for (name, value) in headers {
-            if let Ok(value) = HeaderValue::from_str(&value) {
-                response.headers_mut().insert(name, value);
-            }
-        }
-        Ok(response)
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<CandlesQuery>,
+) -> ApiResult<Response> {
+    let handle = api.scope_for_rows(&peer, q.scope.as_deref(), q.group.as_deref())?;
+    let candles = handle.candles()?;
+    let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
+    let at = |text: &Option<String>, default: u64| match text {
+        None => Ok(default),
+        Some(text) => text
+            .parse::<u64>()
+            .or_else(|_| parse_past_time(text, api.session.reader_time()).map(|at| at.0))
+            .map(|ms| ms.saturating_mul(1000))
+            .map_err(|reason| problem(400, "malformed_time", reason)),
     };
-    answer.await.unwrap_or_else(ErrorResponse::into_response)
+    let (from, to) = (at(&q.from, 0)?, at(&q.to, i64::MAX.cast_unsigned())?);
+    if let Some(min) = q.min_position {
+        let wait = Duration::from_millis(q.wait_ms.unwrap_or(0)).min(WAIT_MAX);
+        wait_for_position(&handle.sink, min, wait).await?;
+    }
+    let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
+    let is_local = peer.id.region == api.region.as_str();
+    let ServedMinutes { rows, withheld_us, position, proven_to, others } =
+        minutes::latest(&api, candles, &source, from..to, limit, is_local).await?;
+    if !others.is_empty() {
+        return Err(unknown_symbol(&source.symbol, &others));
+    }
+    let provenance = if is_local { api.local_provenance(handle) } else { api.provenance(handle) };
+    let provenance = api.aged_by_proof(provenance, proven_to);
+    if q.max_staleness_ms.is_some() && api.is_quarantined(handle, &api.region) {
+        let text = format!(
+            "the clock of {} is quarantined, so the data's age is unknown: read from another region",
+            api.region
+        );
+        return Err(problem(409, "clock_in_quarantine", text));
+    }
+    let age = provenance.staleness;
+    if let Some(max) = q.max_staleness_ms.map(Millis).filter(|max| age > *max) {
+        let text = format!("the data is {age} old, and the request allows at most {max}");
+        return Err(problem(409, "too_stale", text));
+    }
+    let answer = CandlesAnswer {
+        withheld: withheld_us.into_iter().map(|open_us| WallTime(open_us / 1000)).collect(),
+        authority: provenance.authority.to_owned(),
+        token: provenance.token,
+        position,
+        staleness: provenance.staleness,
+        proven_to,
+        watermark: provenance.watermark,
+        rows: rows.iter().map(|(candle, doubt)| candle_row(candle, *doubt)).collect(),
+    };
+    let headers = [
+        ("x-cryptorun-authority", provenance.authority.to_owned()),
+        ("x-cryptorun-token", provenance.token.to_string()),
+        ("x-cryptorun-position", position.to_string()),
+        ("x-cryptorun-staleness-ms", provenance.staleness.0.to_string()),
+        ("x-cryptorun-watermark", provenance.watermark.to_string()),
+    ];
+    Ok(with_headers(Json(answer).into_response(), headers))
 }
 
-async fn wait_for_position(sink: &Sink, min: u64, wait: Duration) -> Result<(), ErrorResponse> {
+async fn wait_for_position(sink: &Sink, min: u64, wait: Duration) -> ApiResult<()> {
     let mut changes = sink.watch();
     let ready = changes.wait_for(|view| view.end.seq >= min);
     if tokio::time::timeout(wait, ready).await.is_ok() {
         return Ok(());
     }
     let text = format!("this sink is at record {}, and the request needs {min}", sink.view().end);
-    Err(problem(409, "not_there_yet", &text))
+    Err(problem(409, "not_there_yet", text))
 }
 
 pub(super) async fn digest(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    ApiCall { api, peer }: ApiCall,
     Query(q): Query<ScopeQuery>,
-) -> Response {
-    let counted = api.scope_for_metadata(&peer, q.scope.as_deref(), q.group.as_deref());
-    let (handle, candles) = match counted.and_then(|handle| Ok((handle, handle.candles()?))) {
-        Ok(found) => found,
-        Err(refusal) => return refusal.into_response(),
-    };
-    match candles.digest().await {
-        Ok(CandleDigest { position, hash: digest, rows }) => Json(WarmDigest {
-            scope: handle.sink.scope().clone(),
-            region: api.region.clone(),
-            position,
-            digest,
-            rows,
-        })
-        .into_response(),
-        Err(error) => problem(500, "store", &error.to_string()).into_response(),
-    }
+) -> ApiResult<Json<WarmDigest>> {
+    let handle = api.scope_for_metadata(&peer, &q)?;
+    let CandleDigest { position, hash: digest, rows } = handle.candles()?.digest().await?;
+    let (scope, region) = (handle.sink.scope().clone(), api.region.clone());
+    Ok(Json(WarmDigest { scope, region, position, digest, rows }))
 }
 
 /// Returns each candle cache's recent reads and hits.
-pub(super) async fn cache(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-) -> Json<Vec<WarmCache>> {
-    let kept = api.handles.iter().filter_map(|(scope, handle)| {
+pub(super) async fn cache(ApiCall { api, peer }: ApiCall) -> Json<Vec<WarmCache>> {
+    let kept = api.readable_scopes(&peer).filter_map(|(scope, handle)| {
         let ScopeData::Candles(candles) = &handle.rows else { return None };
-        api.access.check_read(&peer.id, Some(scope)).ok()?;
         let (_, recent) = candles.cache().reads();
         let (scope, region) = (scope.clone(), api.region.clone());
         Some(WarmCache { scope, region, reads: recent.all, hits: recent.hits })
@@ -175,7 +137,7 @@ pub(super) fn unknown_symbol(symbol: &Symbol, others: &[Source]) -> ErrorRespons
     let known: BTreeSet<&str> = others.iter().map(|it| it.symbol.as_str()).collect();
     let known: Vec<&str> = known.into_iter().collect();
     let text = format!("there are no candles of {symbol} here; there are: {}", known.join(", "));
-    problem(400, "unknown_symbol", &text)
+    problem(400, "unknown_symbol", text)
 }
 
 pub(super) fn candle_row(candle: &Candle, doubt: Option<UnprovenReason>) -> CandleRow {

@@ -21,16 +21,14 @@ use crate::replication::protocol::{COMPARE_ROWS, COVERAGE, FACTS, TRADES};
 use crate::replication::server::DataService;
 use crate::scope::job::{Job, job};
 use crate::scope::scrubber::Scrubber;
-use crate::scope::validation::RowComparisons;
-use crate::scope::validation::{CheckResults, ValidationSchedule};
+use crate::scope::validation::{CheckResults, RowComparisons, ValidationSchedule};
 use crate::storage::event_log::{self, EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::removed_scopes;
 use crate::tiers::cold::transfer::{FILES, FileServer};
-use crate::tiers::context::TierSettings;
-use crate::tiers::context::{AssembledScope, TierContext};
+use crate::tiers::context::{AssembledScope, TierContext, TierSettings};
 use crate::tiers::coverage::log_scrubber::EventLogScrubber;
-use crate::tiers::coverage::{CoverageConfig, CoverageTracker};
+use crate::tiers::coverage::{CoverageConfig, CoverageTracker, CoveredScope};
 use crate::tiers::handle::{ScopeData, ScopeHandle};
 use crate::tiers::hot::stand_in::StandIn;
 use crate::tiers::hot::{self, HotTier, HotTierConfig};
@@ -107,13 +105,7 @@ impl Worker {
         for scope in settings.scopes.keys() {
             opened.insert(scope.clone(), store::open_with(platform, &stores, scope, region)?);
         }
-        let session = SessionState::new(Arc::clone(clock));
-        match access::load_user_table(&*platform.disk) {
-            Ok(people) => people.into_iter().for_each(|people| session.set_people(people)),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the saved user table; the cluster sends it again")
-            }
-        }
+        let session = restore_session(platform);
         let overrides = settings.peers.iter().map(|(name, at)| (name.clone(), at.data.clone()));
         let regions = Regions::new(peers, Arc::clone(clock), overrides.collect(), locate);
         let homes =
@@ -124,11 +116,12 @@ impl Worker {
         let mut feeds = Vec::new();
         for venue in &settings.venues {
             let opened = venues.open(venue, &log.resume_points(venue.venue), events.clone());
-            feeds.push((venue, opened.map_err(WorkerError::Venue)?));
+            feeds.push((venue, opened.map_err(|error| WorkerError::Venue(error.to_string()))?));
         }
         let connected = || feeds.iter().filter(|(venue, _)| venue.connects);
         let history = connected().map(|(venue, opened)| (venue.venue, Arc::clone(&opened.history)));
         let history: Arc<dyn TradeHistory> = Arc::new(VenueHistories(history.collect()));
+        let reports = connected().map(|(of, it)| (of.venue.to_string(), it.feed.report.clone()));
         let reporter = Arc::new(ReportSources {
             clock: Arc::clone(clock),
             spawn: Arc::clone(&platform.spawn),
@@ -136,32 +129,27 @@ impl Worker {
             regions: Arc::clone(&regions),
             event_log: log.clone(),
             scopes: OnceLock::new(),
-            feeds: connected()
-                .map(|(venue, it)| (venue.venue.to_string(), it.feed.report.clone()))
-                .collect(),
+            feeds: reports.collect(),
             is_probing_disk: Arc::default(),
             space,
         });
-        let addresses = settings.addresses();
+        let participant = Participant::Worker { addresses: settings.addresses(), instance };
         let client = SessionClient::new(
             platform.clone(),
             control,
-            Arc::clone(&session),
+            session.clone(),
             reporter.clone(),
-            Participant::Worker { addresses, instance },
+            participant,
         );
         let (compared, comparisons) = mpsc::unbounded_channel();
+        let sources = settings.scopes.iter().map(|(id, it)| (id.clone(), it.sources.clone()));
         let hot = HotTierConfig {
             region: region.clone(),
             platform: platform.clone(),
             regions: Arc::clone(&regions),
             session: Arc::clone(&session),
             access: Arc::clone(&access),
-            scopes: settings
-                .scopes
-                .iter()
-                .map(|(id, it)| (id.clone(), it.sources.clone()))
-                .collect(),
+            scopes: sources.collect(),
             feeds: feeds.iter().map(|(venue, opened)| (venue.venue, opened.feed.clone())).collect(),
             symbol_map: Arc::clone(&settings.symbol_map),
             history: Arc::clone(&history),
@@ -171,8 +159,7 @@ impl Worker {
         };
         let hot = HotTier::open(hot, &log)?;
 
-        let (mut scopes, mut jobs) = (Vec::new(), Vec::new());
-        let (mut handles, mut covered) = (BTreeMap::new(), BTreeMap::new());
+        let mut scopes = Scopes::default();
         for ((id, (sink, store)), own) in opened.iter().zip(settings.scopes.values()) {
             let context = TierContext {
                 settings: &tier_settings(settings, own),
@@ -189,54 +176,17 @@ impl Worker {
                 status: watch::Sender::default(),
                 results: CheckResults::new(id.clone(), region.clone(), metrics.clone()),
             };
-            let AssembledScope { scope, rows, validator, coverage, jobs: more } = match store {
+            let tier = match store {
                 TierStore::Feed => hot::scope::assemble(&context),
                 TierStore::Candles(candles) => warm::assemble(&context, candles)?,
                 TierStore::Tables(versions, folder) => {
                     cold::assemble(&context, versions, folder, &opened)?
                 }
             };
-            scopes.push(scope);
-            jobs.extend(more);
-            covered.extend(coverage.map(|coverage| (id.clone(), coverage)));
-            jobs.extend(validator.clone().map(|validator| {
-                let schedule = ValidationSchedule {
-                    sink: sink.clone(),
-                    validator,
-                    results: Arc::clone(&context.results),
-                    session: Arc::clone(&session),
-                    validate_every: settings.seal_every * VALIDATE_EVERY_BATCHES,
-                    scrub_every: settings.scrub_every,
-                };
-                job("validation", |stop| schedule.run(stop))
-            }));
-            let scrubber = Scrubber {
-                sink: sink.clone(),
-                peers: context.peer_replicas(),
-                validator: validator.clone(),
-                clock: Arc::clone(clock),
-                scrub_every: settings.scrub_every,
-            };
-            jobs.push(job("scrub", |stop| scrubber.run(stop)));
-            context.results.watch(Check::Storage, sink.findings());
-            let (status, results) = (context.status.subscribe(), context.results);
-            handles.insert(
-                id.clone(),
-                ScopeHandle { sink: sink.clone(), rows, status, results, validator },
-            );
+            scopes.add(context, tier, settings.scrub_every);
         }
-        // Check results are kept per scope, so the event log's results are reported under the hot scope.
-        let hot_scope = handles.get(&ScopeId::new(Tier::Hot, region.as_str()));
-        if let Some(handle) = hot_scope.or(handles.values().next()) {
-            handle.results.watch(Check::EventLog, log.findings());
-        }
-        let scrubber = EventLogScrubber {
-            log: log.clone(),
-            ledger: Arc::clone(hot.ledger()),
-            platform: platform.clone(),
-            scrub_every: settings.scrub_every,
-        };
-        jobs.push(job("scrub", |stop| scrubber.run(stop)));
+        scopes.check_event_log(settings, platform, &log, &hot);
+        let Scopes { runners, mut jobs, handles, covered } = scopes;
         let handles = Arc::clone(reporter.scopes.get_or_init(|| Arc::new(handles)));
         let coverage = CoverageTracker::new(CoverageConfig {
             region: region.clone(),
@@ -261,6 +211,7 @@ impl Worker {
         let stand_in =
             StandIn { hot: Arc::clone(&hot), venues, settings: settings.venues.clone(), events };
         jobs.push(job("stand-in", |stop| stand_in.run(stop)));
+        let lag = &settings.replication;
         let shared = WorkerState {
             region: region.clone(),
             platform: platform.clone(),
@@ -274,17 +225,14 @@ impl Worker {
             service_levels: Arc::default(),
             handles,
             metrics,
-            lag_thresholds: (
-                settings.replication.active_active_lag,
-                settings.replication.active_passive_lag,
-            ),
+            lag_thresholds: (lag.active_active_lag, lag.active_passive_lag),
         };
         crate::app::metrics::export(&shared);
         Ok(Self {
             shared,
             #[cfg(test)]
             reporter,
-            scopes,
+            scopes: runners,
             jobs,
             inputs: Some((received, comparisons)),
         })
@@ -300,17 +248,89 @@ impl Worker {
         };
         let validators =
             handles.iter().filter_map(|(id, handle)| Some((id.clone(), handle.validator.clone()?)));
-        DataService::new(
-            sinks.collect(),
-            Arc::clone(session),
-            Arc::clone(access),
-            Arc::clone(&platform.clock),
-        )
-        .with_calls([COMPARE_ROWS], Arc::new(RowComparisons(validators.collect())))
-        .with_calls([COVERAGE, FACTS, TRADES], coverage.clone())
-        .with_streams([FILES], Arc::new(FileServer(handles.iter().filter_map(copier).collect())))
-        .with_streams(hot::message::COMPARE..=u8::MAX, hot.clone())
+        DataService::new(sinks.collect(), session.clone(), access.clone(), platform.clock.clone())
+            .with_calls([COMPARE_ROWS], Arc::new(RowComparisons(validators.collect())))
+            .with_calls([COVERAGE, FACTS, TRADES], coverage.clone())
+            .with_streams(
+                [FILES],
+                Arc::new(FileServer(handles.iter().filter_map(copier).collect())),
+            )
+            .with_streams(hot::message::stream_kinds(), hot.clone())
     }
+}
+
+/// The assembled scopes of a worker, and their background jobs.
+#[derive(Default)]
+struct Scopes {
+    /// For each scope, the job that carries out its directives.
+    runners: Vec<Job>,
+    jobs: Vec<(&'static str, Job)>,
+    handles: BTreeMap<ScopeId, ScopeHandle>,
+    covered: BTreeMap<ScopeId, CoveredScope>,
+}
+
+impl Scopes {
+    /// Adds a scope, with the jobs that validate and scrub it.
+    fn add(&mut self, context: TierContext<'_>, tier: AssembledScope, scrub_every: Duration) {
+        let AssembledScope { scope, rows, validator, coverage, jobs } = tier;
+        let TierContext { id, sink, .. } = context;
+        self.runners.push(scope);
+        self.jobs.extend(jobs);
+        self.covered.extend(coverage.map(|coverage| (id.clone(), coverage)));
+        if let Some(validator) = validator.clone() {
+            let schedule = ValidationSchedule {
+                sink: sink.clone(),
+                validator,
+                results: Arc::clone(&context.results),
+                session: Arc::clone(context.session),
+                validate_every: context.settings.seal_every * VALIDATE_EVERY_BATCHES,
+                scrub_every,
+            };
+            self.jobs.push(job("validation", |stop| schedule.run(stop)));
+        }
+        let (peers, clock) = (context.peer_replicas(), Arc::clone(&context.platform.clock));
+        let scrubber = Scrubber {
+            sink: sink.clone(),
+            peers,
+            validator: validator.clone(),
+            clock,
+            scrub_every,
+        };
+        self.jobs.push(job("scrub", |stop| scrubber.run(stop)));
+        context.results.watch(Check::Storage, sink.findings());
+        let (sink, status, results) = (sink.clone(), context.status.subscribe(), context.results);
+        self.handles.insert(id.clone(), ScopeHandle { sink, rows, status, results, validator });
+    }
+
+    /// Adds the event log's scrub. Check results are kept per scope, so its results are reported under the hot scope.
+    fn check_event_log(
+        &mut self,
+        settings: &WorkerSettings,
+        platform: &Platform,
+        log: &EventLog,
+        hot: &HotTier,
+    ) {
+        let hot_scope = self.handles.get(&ScopeId::new(Tier::Hot, settings.region.as_str()));
+        if let Some(handle) = hot_scope.or(self.handles.values().next()) {
+            handle.results.watch(Check::EventLog, log.findings());
+        }
+        let (log, ledger, platform) = (log.clone(), Arc::clone(hot.ledger()), platform.clone());
+        let scrubber =
+            EventLogScrubber { log, ledger, platform, scrub_every: settings.scrub_every };
+        self.jobs.push(job("scrub", |stop| scrubber.run(stop)));
+    }
+}
+
+/// Creates the session state, with the user table that an earlier run saved.
+fn restore_session(platform: &Platform) -> Arc<SessionState> {
+    let session = SessionState::new(Arc::clone(&platform.clock));
+    match access::load_user_table(&*platform.disk) {
+        Ok(users) => users.into_iter().for_each(|users| session.set_people(users)),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the saved user table; the cluster sends it again")
+        }
+    }
+    session
 }
 
 fn tier_settings(settings: &WorkerSettings, scope: &ScopeSettings) -> TierSettings {
@@ -348,7 +368,7 @@ fn open_log(
     };
     removed_scopes::remove_unconfigured_consumers(
         &log,
-        platform.disk.as_ref(),
+        &*platform.disk,
         &settings.region,
         configured,
     )
@@ -372,15 +392,10 @@ fn venue_jobs(
     let waits = venue.min_cluster_version() > CLUSTER_VERSION_MIN && is_new;
     let connect = job("venue", move |stop| async move {
         let upgraded = async {
-            if tokio::time::timeout(
-                UPGRADE_WARNING_DELAY,
-                session.wait_for_cluster_version(venue.min_cluster_version()),
-            )
-            .await
-            .is_err()
-            {
+            let upgrade = || session.wait_for_cluster_version(venue.min_cluster_version());
+            if tokio::time::timeout(UPGRADE_WARNING_DELAY, upgrade()).await.is_err() {
                 tracing::warn!(%venue, "venue disabled until the cluster's upgrade is finalized");
-                session.wait_for_cluster_version(venue.min_cluster_version()).await;
+                upgrade().await;
             }
         };
         let briefed = tokio::time::timeout(PEER_FACTS_TIMEOUT, coverage.wait_for_peer_facts());

@@ -5,18 +5,19 @@
 //! ingesting.
 
 use crate::app::settings::WorkerSettings;
+use crate::storage::save_json;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::config::market::{Assignment, Listing};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::Platform;
-use cryptorun_platform::disk::{self, Disk};
+use cryptorun_platform::disk::Disk;
+use cryptorun_platform::tls::error_chain;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// The file in the data folder that stores the last assignment.
 const ASSIGNMENT_FILE: &str = "assignment.json";
@@ -40,10 +41,8 @@ impl KnownAssignment {
         let is_needed = |id: &ScopeId| {
             assignment.scopes.contains(id) && !assignment.market.scopes.contains_key(id)
         };
-        let earlier = lists
-            .filter(|(id, _)| is_needed(id))
-            .map(|(id, it)| (id.clone(), it.clone()))
-            .collect();
+        let earlier = lists.filter(|(id, _)| is_needed(id));
+        let earlier = earlier.map(|(id, it)| (id.clone(), it.clone())).collect();
         Self { assignment, earlier }
     }
 
@@ -59,15 +58,6 @@ impl KnownAssignment {
             }
         }
     }
-
-    async fn save(&self, platform: &Platform) -> io::Result<()> {
-        let (disk, (done, result)) = (Arc::clone(&platform.disk), oneshot::channel());
-        let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
-        let write =
-            move || drop(done.send(disk::replace(&*disk, Path::new(ASSIGNMENT_FILE), &bytes)));
-        platform.spawn.blocking(Box::new(write)).await;
-        result.await.map_err(io::Error::other)?
-    }
 }
 
 /// Saves each new assignment. Returns when an assignment requires a reload and it is this region's turn.
@@ -78,7 +68,7 @@ pub(crate) async fn wait_for_reload(
     mut known: Option<KnownAssignment>,
     session: &SessionState,
     platform: &Platform,
-    can_start: &(dyn Fn() -> Result<(), String> + Sync),
+    can_start: &(dyn Fn() -> Result<(), Box<dyn Error + Send + Sync>> + Sync),
 ) {
     let mut received = session.watch_assignment();
     let mut has_waited = settings.venues.is_empty();
@@ -91,7 +81,7 @@ pub(crate) async fn wait_for_reload(
             assignment.regions.iter().take_while(|region| **region != settings.region).count();
         let next = KnownAssignment::updated(known.as_ref(), assignment);
         if known.as_ref() != Some(&next)
-            && let Err(error) = next.save(platform).await
+            && let Err(error) = save_json(platform, ASSIGNMENT_FILE, &next).await
         {
             tracing::error!(%error, file = ASSIGNMENT_FILE, "cannot save the assignment; retrying");
             tokio::time::sleep(RETRY_AFTER).await;
@@ -103,9 +93,9 @@ pub(crate) async fn wait_for_reload(
             drop(received.changed().await);
         } else if !std::mem::replace(&mut has_waited, true) {
             tokio::time::sleep(RELOAD_STAGGER * u32::try_from(rank).unwrap_or(0)).await;
-        } else if let Err(why) = can_start() {
+        } else if let Err(error) = can_start() {
             tracing::error!(
-                why,
+                why = error_chain(&*error),
                 "cannot apply the new scopes and symbols; fix the settings or certificates"
             );
             tokio::time::sleep(RETRY_AFTER).await;

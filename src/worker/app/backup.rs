@@ -65,21 +65,15 @@ impl Backups {
         let repository = match destination {
             Destination::Folder(folder) => {
                 // The folder is not created here: a missing folder usually means an unmounted volume.
-                if fs::canonicalize(folder)
-                    .map_err(with_path(folder))?
-                    .starts_with(fs::canonicalize(data)?)
-                {
-                    return Err(io::Error::other(format!(
-                        "{} is inside the data folder",
-                        folder.display()
-                    )));
+                let resolved = fs::canonicalize(folder).map_err(with_path(folder))?;
+                if resolved.starts_with(fs::canonicalize(data)?) {
+                    let text = format!("{} is inside the data folder", folder.display());
+                    return Err(io::Error::other(text));
                 }
                 let root = folder.join(name);
                 private::create_folder(&root).map_err(with_path(&root))?;
-                Repository::new(
-                    Box::new(DiskStorage::new(host_disk(), root.clone())),
-                    root.join(".staged"),
-                )
+                let staged = root.join(".staged");
+                Repository::new(Box::new(DiskStorage::new(host_disk(), root)), staged)
             }
             Destination::Bucket(bucket) => Repository::new(
                 bucket.open(Path::new(&name), owner_tag(&id.cluster, &id.id))?,
@@ -125,11 +119,8 @@ impl Backups {
 
     /// Records a backup as the last complete one, and deletes all but the newest `keep` backups.
     pub fn complete(&self, manifest: &Manifest, keep: usize) -> io::Result<()> {
-        disk::replace(
-            &*host_disk(),
-            &self.data.join(LAST_BACKUP),
-            manifest.at.to_string().as_bytes(),
-        )?;
+        let started_at = manifest.at.to_string();
+        disk::replace(&*host_disk(), &self.data.join(LAST_BACKUP), started_at.as_bytes())?;
         self.repository.prune(keep, &manifest.name())
     }
 

@@ -11,7 +11,7 @@ use crate::storage::event_log;
 use crate::storage::fenced_log::fork;
 use crate::storage::fenced_log::journal::JournalEntry;
 use crate::storage::fenced_log::log;
-use crate::storage::fenced_log::record::decode_header;
+use crate::storage::fenced_log::record::{decode_header, with_checksum};
 use crate::tiers::warm::batch::{self, CandleBatch};
 use bytes::Bytes;
 use cryptorun_archive::import;
@@ -69,9 +69,7 @@ fn batch_log(bytes: &[u8]) {
 
 fn read_fork(bytes: &[u8]) {
     let _ = fork::decode_fork_file(bytes);
-    let mut whole = bytes.to_vec();
-    whole.extend(crc32c::crc32c(bytes).to_le_bytes());
-    let _ = fork::decode_fork_file(&whole);
+    let _ = fork::decode_fork_file(&with_checksum(bytes.to_vec()));
 }
 
 fn worker_wire(bytes: &[u8]) {

@@ -15,8 +15,7 @@ use std::time::Duration;
 /// Registers a callback that updates the worker's metrics on each scrape.
 pub fn export(worker: &WorkerState) {
     let known = worker.clone();
-    let metrics = worker.metrics.clone();
-    metrics.on_render(move |page| {
+    worker.metrics.on_render(move |page| {
         let own = known.region.as_str();
         // The source label changes with the primary, so remove the series of earlier primaries.
         page.replication_lag_seconds.clear();
@@ -78,9 +77,8 @@ pub fn export(worker: &WorkerState) {
         for view in known.hot.streams() {
             let venue = view.source.venue.as_str();
             let lag = known.hot.lag(&view.source);
-            lags.entry(venue)
-                .and_modify(|longest: &mut Duration| *longest = lag.max(*longest))
-                .or_insert(lag);
+            let longest = lags.entry(venue).or_insert(lag);
+            *longest = lag.max(*longest);
             let (missing, all) = missing_trades(&view);
             lacking(Tier::Hot, missing, all);
         }
@@ -145,10 +143,8 @@ fn export_feeds(worker: &WorkerState, page: &Metrics) {
         let paused = report.rest_paused_until - worker.platform.clock.boot();
         page.venue_rest_paused_seconds.set(labels, paused.as_secs_f64());
         let pairs = || report.symbols.values();
-        page.trades_lost_total.record(
-            labels,
-            pairs().map(|pair| pair.ids_lost).sum::<u64>() + worker.hot.lost(venue),
-        );
+        let lost = pairs().map(|pair| pair.ids_lost).sum::<u64>() + worker.hot.lost(venue);
+        page.trades_lost_total.record(labels, lost);
         // Wait until every pair's status is known: a count that rose from zero at each start would look like newly
         // halted pairs.
         if pairs().next().is_none() || !pairs().all(|pair| pair.is_listing_known) {
@@ -195,9 +191,7 @@ impl WorkerState {
 
     /// Returns the region of the scope's last known epoch, or this region if no epoch is known.
     pub(crate) fn primary_region(&self, scope: &ScopeId) -> String {
-        self.session
-            .directive(scope)
-            .and_then(|directive| Some(directive.epochs.last()?.region.to_string()))
-            .unwrap_or_else(|| self.region.to_string())
+        let epoch = self.session.directive(scope).and_then(|mut it| it.epochs.pop());
+        epoch.map_or_else(|| self.region.to_string(), |it| it.region.to_string())
     }
 }

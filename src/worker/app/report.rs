@@ -57,13 +57,10 @@ impl Reporter for ReportSources {
         }
         let is_full = self.space.last_full().is_some_and(|at| now - at < DISK_FULL_WINDOW)
             || scopes().any(|(_, handle)| handle.sink.view().is_store_full);
+        let is_full = is_full && queue.disk != DiskState::Failed;
         WorkerReport {
             scopes: reports,
-            disk: if is_full && queue.disk != DiskState::Failed {
-                DiskState::Full
-            } else {
-                queue.disk
-            },
+            disk: if is_full { DiskState::Full } else { queue.disk },
             clock_offset_ms: clock.ms,
             clock_within_ms: clock.within_ms,
             queue_bytes: queue.waiting_bytes,

@@ -129,10 +129,7 @@ pub async fn run(
     tracing::info!(region = %settings.region, "worker is up");
     systemd::ready();
 
-    let can_start = || {
-        let settings = read_worker(&file).map_err(|error| error_chain(&error))?;
-        TlsStore::load(settings.tls).map(drop).map_err(|error| error_chain(&error))
-    };
+    let can_start = || Ok(TlsStore::load(read_worker(&file)?.tls).map(drop)?);
     let ended = tokio::select! {
         () = shutdown.draining() => Ok(WorkerStopReason::ShutdownRequested),
         () = wait_for_reload(&settings, known, &worker.session, &platform, &can_start) => {
@@ -161,11 +158,7 @@ pub async fn run(
         () = tables_closed => {}
     }
     worker.close_tables();
-    ended.map(
-        |stopped| {
-            if shutdown.is_draining() { WorkerStopReason::ShutdownRequested } else { stopped }
-        },
-    )
+    if shutdown.is_draining() { ended.and(Ok(WorkerStopReason::ShutdownRequested)) } else { ended }
 }
 
 fn environment(
@@ -187,6 +180,7 @@ fn environment(
         Arc::clone(&platform.random),
     );
     let nodes = HttpsClient::new(tls, Expect::nodes(&id.cluster));
+    let venues = NetworkVenues::new(platform.clone());
     Ok(Environment {
         stores: StoreOptions {
             owner: owner_tag(&id.cluster, &id.id),
@@ -199,7 +193,7 @@ fn environment(
         peers: framed.clone(),
         locate: Box::new(move |number, at| framed.set_peer(number, at)),
         control: Caller::new(Arc::new(HttpsControl::new(nodes, settings.control.clone()))),
-        venues: Arc::new(NetworkVenues::new(platform.clone()).map_err(WorkerError::Venue)?),
+        venues: Arc::new(venues.map_err(|error| WorkerError::Venue(error.to_string()))?),
         instance: instance_id(&settings.data),
         id: id.id,
         metrics,

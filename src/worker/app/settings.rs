@@ -21,6 +21,7 @@ use crate::tiers::hot::COMPARE_EVERY;
 use crate::tiers::symbol_map::SymbolMap;
 use cryptorun_core::model::config::market::SymbolMaps;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::session::WorkerAddresses;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::dial::Endpoint;
 use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems, read_symbol_maps};
@@ -188,56 +189,39 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     if control.is_empty() {
         r.problem("control", "names no control node", "[127.0.0.1:7400]");
     }
-    let peers = r
-        .entries("peers")
-        .into_iter()
-        .filter_map(|(name, peer)| {
-            let data = peer.address("data").example("127.0.0.1:7511").required();
-            let api = peer.address("api").example("127.0.0.1:7510").optional();
-            Some((name, PeerAddresses { api, data: data? }))
-        })
-        .collect();
+    let peers = r.entries("peers").into_iter().filter_map(|(name, peer)| {
+        let data = peer.address("data").example("127.0.0.1:7511").required();
+        let api = peer.address("api").example("127.0.0.1:7510").optional();
+        Some((name, PeerAddresses { api, data: data? }))
+    });
+    let peers = peers.collect();
 
     let declared = scopes::read(r);
     let declared_maps = read_symbol_maps(&r.map("venues"));
     let all_venues = venues(r);
-    let seal_every = r
-        .duration("seal_every")
-        .example("20s")
-        .check(|every| {
-            let fits = (SEAL_EVERY_MIN..=SEAL_EVERY_MAX).contains(every);
-            (!fits).then(|| "must be between 50ms and 60s".to_owned())
-        })
-        .default(SEAL_EVERY);
+    let interval = |of: &Reader, key: &str, example: &str, max: Duration, problem: &'static str| {
+        let fits = move |every: &Duration| (SEAL_EVERY_MIN..=max).contains(every);
+        let field = of.duration(key).example(example);
+        field.check(move |every| (!fits(every)).then(|| problem.to_owned())).optional()
+    };
+    let seal_every =
+        interval(r, "seal_every", "20s", SEAL_EVERY_MAX, "must be between 50ms and 60s")
+            .unwrap_or(SEAL_EVERY);
     let cold = r.map("cold");
-    let commit_every = cold
-        .duration("commit_every")
-        .example("3m")
-        .check(|every| {
-            let fits = (SEAL_EVERY_MIN..=COMMIT_EVERY_MAX).contains(every);
-            (!fits).then(|| "must be between 50ms and 4m".to_owned())
-        })
-        .default(COMMIT_EVERY);
+    let commit_every =
+        interval(&cold, "commit_every", "3m", COMMIT_EVERY_MAX, "must be between 50ms and 4m")
+            .unwrap_or(COMMIT_EVERY);
     // A commit interval under a minute indicates a trial setup, which may retain files for less than a week.
     let is_trial = commit_every < Duration::from_secs(60);
-    let keep = cold
-        .duration("keep")
-        .example("30d")
-        .check(move |keep| {
-            (*keep < REPLACED_FILE_RETENTION_MIN && !is_trial)
-                .then(|| "must be at least 7d".to_owned())
-        })
-        .default(REPLACED_FILE_RETENTION);
-    let sync_every = cold
-        .duration(cold.key_or_alias("sync_every", "look_every"))
-        .example("5m")
-        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be at least 50ms".to_owned()))
-        .default(if cold.has("s3") { SYNC_EVERY_BUCKET } else { SYNC_EVERY });
-    let scrub_every = r
-        .duration("scrub_every")
-        .example("1h")
-        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be at least 50ms".to_owned()))
-        .default(if cold.has("s3") { SCRUB_EVERY_BUCKET } else { SCRUB_EVERY });
+    let keep = cold.duration("keep").example("30d").check(move |keep| {
+        (*keep < REPLACED_FILE_RETENTION_MIN && !is_trial).then(|| "must be at least 7d".to_owned())
+    });
+    let keep = keep.default(REPLACED_FILE_RETENTION);
+    let sync_key = cold.key_or_alias("sync_every", "look_every");
+    let sync_every = interval(&cold, sync_key, "5m", Duration::MAX, "must be at least 50ms")
+        .unwrap_or(if cold.has("s3") { SYNC_EVERY_BUCKET } else { SYNC_EVERY });
+    let scrub_every = interval(r, "scrub_every", "1h", Duration::MAX, "must be at least 50ms")
+        .unwrap_or(if cold.has("s3") { SCRUB_EVERY_BUCKET } else { SCRUB_EVERY });
     let replication = replication::read(r, base);
     let read_group =
         match cold.raw().and_then(|it| it.get("read_group")).is_some_and(|it| it.is_number()) {
@@ -258,11 +242,8 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         if let Some((home, bucket)) = scope.residency.as_ref().zip(bucket.as_ref())
             && home.as_str() != bucket.region
         {
-            cold.problem(
-                "s3",
-                format!("is a bucket in {}, and {id} must stay in {home}", bucket.region),
-                "",
-            );
+            let reason = format!("is a bucket in {}, and {id} must stay in {home}", bucket.region);
+            cold.problem("s3", reason, "");
         }
     }
     let backup = backup(&r.map("backup"), base, region.as_ref());
@@ -358,11 +339,8 @@ fn depth(venue: &Reader, name: &'static str, offered: &'static [u16], default: u
 
 impl WorkerSettings {
     /// Returns the addresses that this worker advertises to the cluster.
-    pub fn addresses(&self) -> cryptorun_core::model::session::WorkerAddresses {
-        cryptorun_core::model::session::WorkerAddresses {
-            api: self.advertise.api.clone(),
-            data: self.advertise.data.clone(),
-        }
+    pub fn addresses(&self) -> WorkerAddresses {
+        WorkerAddresses { api: self.advertise.api.clone(), data: self.advertise.data.clone() }
     }
 }
 
@@ -431,11 +409,9 @@ seal_every: 500ms
     #[test]
     fn only_cold_scopes_can_enable_quotes() {
         let with = |scopes: &str| {
+            let head = GOOD.split_once("scopes:").unwrap().0;
             let scopes = format!("scopes:\n  warm/global: {{symbols: [BTC/USD]}}\n  {scopes}\n");
-            read_worker_text(
-                "worker.yaml",
-                &format!("{}{scopes}", GOOD.split_once("scopes:").unwrap().0),
-            )
+            read_worker_text("worker.yaml", &format!("{head}{scopes}"))
         };
         let kept = |scopes: &str| with(scopes).unwrap().scopes.values().any(|scope| scope.quotes);
         assert!(kept("cold/global: {symbols: [BTC/USD], quotes: true}"));

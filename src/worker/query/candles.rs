@@ -70,33 +70,30 @@ impl CandleReader {
             let sources: BTreeSet<&Source> = extents.sources.keys().chain(followed).collect();
             for source in sources.into_iter().filter(|it| selects(selection, it)) {
                 let (extent, proof) = (extents.sources.get(source), extents.proofs.get(source));
-                let damaged = candles.damage().of(source, &(0..u64::MAX));
+                let damaged = candles.damage().open_times(source, &(0..u64::MAX));
                 let by_watermark = proof.map_or(0, |it| closed_to(it.watermark) * MINUTE_US);
+                let stored = (extent, &extents.proofs);
+                let timeline =
+                    timelines::of_candles(hot, source, stored, damaged, history.as_ref(), now);
                 live.push(LiveSource {
                     source: source.clone(),
                     first_us: extent.map_or(now.0 * 1000, |it| it.first_us),
                     closed_to_us: extent.map_or(0, |it| it.closed_to_us).max(by_watermark),
-                    timeline: timelines::of_candles(
-                        hot,
-                        source,
-                        (extent, &extents.proofs),
-                        damaged,
-                        history.as_ref(),
-                        now,
-                    ),
+                    timeline,
                     not_issued: hot.ledger().not_issued(source),
                 });
             }
         }
         live.sort_by(|a, b| a.key().cmp(&b.key()));
         let (warm, now_us) = (warm.map(|(candles, _)| candles), now.0 * 1000);
+        let revised_minutes = OnceLock::new();
         Ok(Self {
             warm,
             history,
             live,
             position,
             has_proofs,
-            revised_minutes: OnceLock::new(),
+            revised_minutes,
             now_us,
             expired_before_us,
         })
@@ -119,16 +116,11 @@ impl CandleReader {
     pub fn first_times(&self, selection: &Selection) -> BTreeMap<String, u64> {
         let mut firsts: BTreeMap<_, _> =
             self.selected(selection).map(|it| (it.source.to_string(), it.first_us)).collect();
-        let Some((history, first_us)) =
-            self.history.as_ref().and_then(|it| Some((it, it.first_us?)))
-        else {
-            return firsts;
-        };
+        let Some(history) = &self.history else { return firsts };
+        let Some(first_us) = history.first_us else { return firsts };
         for source in history.ids.keys().filter(|it| selection.has_named_source(it)) {
-            firsts
-                .entry(source.clone())
-                .and_modify(|it| *it = first_us.min(*it))
-                .or_insert(first_us);
+            let earliest = firsts.entry(source.clone()).or_insert(first_us);
+            *earliest = first_us.min(*earliest);
         }
         firsts
     }
@@ -146,9 +138,8 @@ impl CandleReader {
         let mut rows = Vec::with_capacity(candles.len());
         let mut candles = candles.into_iter().peekable();
         while let Some(first) = candles.peek().cloned() {
-            let live = self
-                .live
-                .binary_search_by(|it| it.key().cmp(&(&first.venue, first.symbol.as_str())));
+            let key = (&*first.venue, first.symbol.as_str());
+            let live = self.live.binary_search_by(|it| it.key().cmp(&key));
             let in_tables;
             let (timeline, closed_to_us) = match (live, &self.history) {
                 (Ok(at), _) => (&self.live[at].timeline, self.live[at].closed_to_us),
@@ -162,13 +153,9 @@ impl CandleReader {
             while let Some(candle) = candles.next_if(|it| it.has_same_source(&first)) {
                 let times = candle.open_us..candle.open_us + interval.micros();
                 let closed = times.end <= closed_to_us;
-                let doubt = timeline.candle_doubt(times, closed, candle.complete);
-                rows.push(IntervalCandle {
-                    interval,
-                    candle: TableCandle { complete: doubt.is_none(), ..candle },
-                    closed,
-                    doubt,
-                });
+                let doubt = timeline.candle_unproven_reason(times, closed, candle.complete);
+                let candle = TableCandle { complete: doubt.is_none(), ..candle };
+                rows.push(IntervalCandle { interval, candle, closed, doubt });
             }
         }
         Ok(rows)
@@ -182,22 +169,14 @@ impl CandleReader {
         let Some(history) = &self.history else { return Ok(minutes) };
         // The table contributes only minutes older than the warm tier's, imported minutes, and sources that are not
         // live.
-        let imported = history
-            .imported_minutes
-            .iter()
-            .filter(|(source, _)| selection.has_named_source(source));
+        let imported = history.imported_minutes.iter();
+        let imported = imported.filter(|(source, _)| selection.has_named_source(source));
         let imported =
             imported.filter_map(|(_, minutes)| minutes.last()).map(|last| (last + 1) * MINUTE_US);
-        let until = self
-            .selected(selection)
-            .map(|it| it.first_us)
-            .max()
-            .map_or(u64::MAX, |it| imported.fold(it, u64::max));
-        let older = history.candles(
-            Interval::Minute,
-            &selection.during(selection.times.start..selection.times.end.min(until)),
-        )?;
-        Ok(merge_minutes(minutes, older))
+        let warm_from = self.selected(selection).map(|it| it.first_us).max();
+        let until = warm_from.map_or(u64::MAX, |it| imported.fold(it, u64::max));
+        let older = selection.during(selection.times.start..selection.times.end.min(until));
+        Ok(merge_minutes(minutes, history.candles(Interval::Minute, &older)?))
     }
 
     fn read_aggregated(
@@ -205,22 +184,16 @@ impl CandleReader {
         interval: Interval,
         selection: &Selection,
     ) -> Result<Vec<TableCandle>, QueryError> {
-        let stored = self
-            .history
-            .as_ref()
-            .map(|it| it.candles(interval, selection))
-            .transpose()?
-            .unwrap_or_default();
+        let stored = self.history.as_ref().map(|it| it.candles(interval, selection));
+        let stored = stored.transpose()?.unwrap_or_default();
         let (mut summed, mut mixed) =
             (Vec::new(), BTreeMap::<u64, (Vec<TableCandle>, Selection)>::new());
         // The intervals that lack a withheld or expired minute.
         let mut partial = BTreeSet::new();
         let revised = if stored.is_empty() { None } else { self.revised_minutes()? };
         let is_revised = |source: &Source, open_us: u64| {
-            let minutes = IdRange {
-                first: open_us / MINUTE_US,
-                last: open_us / MINUTE_US + interval.minutes() - 1,
-            };
+            let first = open_us / MINUTE_US;
+            let minutes = IdRange { first, last: first + interval.minutes() - 1 };
             revised.is_none_or(|all| all.get(source).is_some_and(|it| it.contains_any(minutes)))
         };
         for live in self.selected(selection) {
@@ -244,9 +217,7 @@ impl CandleReader {
                 let to =
                     complete.peek().map_or(end, |next| *next).min(from + Interval::Day.micros());
                 let (minutes, withheld) = self.warm_minutes(live, from..to)?;
-                partial.extend(
-                    withheld.into_iter().map(|at_us| (name.clone(), interval.floor(at_us))),
-                );
+                partial.extend(withheld.iter().map(|at_us| (name.clone(), interval.floor(*at_us))));
                 for minutes in
                     minutes.chunk_by(|a, b| interval.floor(a.open_us) == interval.floor(b.open_us))
                 {
@@ -275,22 +246,19 @@ impl CandleReader {
         {
             let sources: BTreeSet<String> =
                 minutes.chunk_by(TableCandle::has_same_source).map(|it| it[0].source()).collect();
-            let sums = series::roll_up(
-                interval,
-                &merge_minutes(minutes, history.candles(Interval::Minute, &selection)?),
-            );
+            let minutes = merge_minutes(minutes, history.candles(Interval::Minute, &selection)?);
+            let sums = series::roll_up(interval, &minutes);
             summed.extend(sums.into_iter().filter(|it| sources.contains(&it.source())));
         }
         if !partial.is_empty() {
-            summed
-                .iter_mut()
-                .for_each(|it| it.complete &= !partial.contains(&(it.source(), it.open_us)));
+            for sum in &mut summed {
+                sum.complete &= !partial.contains(&(sum.source(), sum.open_us));
+            }
         }
         // Prefer the table's candle to an incomplete sum with fewer trades: the warm tier may have lost minutes.
         let has_fewer_trades = |sum: &TableCandle| {
-            stored
-                .binary_search_by(|it| it.key().cmp(&sum.key()))
-                .is_ok_and(|at| stored[at].trades > sum.trades)
+            let found = stored.binary_search_by(|it| it.key().cmp(&sum.key()));
+            found.is_ok_and(|at| stored[at].trades > sum.trades)
         };
         summed.retain(|sum| sum.complete || !has_fewer_trades(sum));
         Ok(merge_preferring_first(summed, stored))
@@ -304,11 +272,8 @@ impl CandleReader {
             let (batches, is_all) = warm
                 .query_blocking(|store| closed::unarchived_batches(store, &history.warm_records))?;
             let mut revised = BTreeMap::<Source, IdSet>::new();
-            for row in batches
-                .into_iter()
-                .flat_map(|it| it.rows)
-                .filter(|it| it.state != CandleState::Open)
-            {
+            let rows = batches.into_iter().flat_map(|it| it.rows);
+            for row in rows.filter(|it| it.state != CandleState::Open) {
                 revised.entry(row.source).or_default().insert(row.open_us / MINUTE_US);
             }
             self.revised_minutes.get_or_init(|| is_all.then_some(revised));

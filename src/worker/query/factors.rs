@@ -52,10 +52,9 @@ impl Factors {
 /// Returns the factors by venue and symbol.
 pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
     let mut by_time = BTreeMap::<u64, Vec<&LiveSource>>::new();
-    reader
-        .live
-        .iter()
-        .for_each(|it| by_time.entry(it.timeline.known_to(it.closed_to_us)).or_default().push(it));
+    for live in &reader.live {
+        by_time.entry(live.timeline.known_to(live.closed_to_us)).or_default().push(live);
+    }
     let mut rows = Vec::new();
     for (as_of_us, sources) in by_time {
         let end = Interval::Hour.floor(as_of_us);
@@ -69,10 +68,8 @@ pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
         minutes.sort_by(|a, b| a.candle.key().cmp(&b.candle.key()));
         let oldest_us = Interval::Hour.floor(factors::reference_times(as_of_us).min().unwrap_or(0));
         let lacks_price = |source: &&&LiveSource| {
-            source
-                .rows_in(&hours, |it| &it.candle)
-                .first()
-                .is_none_or(|it| it.candle.open_us >= oldest_us)
+            let first = source.rows_in(&hours, |it| &it.candle).first();
+            first.is_none_or(|it| it.candle.open_us >= oldest_us)
         };
         let earlier = match sources.iter().any(|it| lacks_price(&it)) {
             true => {
@@ -85,7 +82,7 @@ pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
         for source in sources {
             let [hours, earlier, minutes] =
                 [&hours, &earlier, &minutes].map(|rows| source.rows_in(rows, |it| &it.candle));
-            let gap_doubt = |times, is_linked| source.timeline.doubt(times, is_linked);
+            let gap_doubt = |times, is_linked| source.timeline.unproven_reason(times, is_linked);
             let input = FactorInput {
                 as_of_us,
                 hours,
@@ -110,14 +107,8 @@ fn with_status(row: FactorRow, LiveSource { timeline, .. }: &LiveSource) -> Fact
     if status == TRADING {
         proven_to = proven_to.min(row.as_of + Millis::mins(1));
     }
-    Factors {
-        row: FactorRow {
-            complete: row.complete && status == TRADING,
-            status: status.to_owned(),
-            ..row
-        },
-        proven_to,
-    }
+    let complete = row.complete && status == TRADING;
+    Factors { row: FactorRow { complete, status: status.to_owned(), ..row }, proven_to }
 }
 
 fn selection<'a>(sources: impl Iterator<Item = &'a &'a LiveSource>) -> Selection {

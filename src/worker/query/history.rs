@@ -139,14 +139,11 @@ impl TableSnapshot {
                 continue;
             }
             let rows = self.cache.get((file.hash, interval), || read(&Selection::everything()))?;
-            for of_source in rows
-                .chunk_by(TableCandle::has_same_source)
-                .filter(|it| selection.has_source(&it[0].venue, &it[0].symbol))
-            {
-                candles.extend(
-                    of_source.iter().filter(|it| selection.times.contains(&it.open_us)).cloned(),
-                );
-            }
+            let by_source = rows.chunk_by(TableCandle::has_same_source);
+            let selected = by_source.filter(|it| selection.has_source(&it[0].venue, &it[0].symbol));
+            candles.extend(
+                selected.flatten().filter(|it| selection.times.contains(&it.open_us)).cloned(),
+            );
         }
         series::keep_latest(&mut candles);
         Ok(candles)
@@ -162,10 +159,8 @@ impl TableSnapshot {
         let Some((_, at)) = self.versions.get(table).filter(|_| !times.is_empty()) else {
             return Ok(Vec::new());
         };
-        let files = self
-            .copier
-            .versions
-            .run_query_blocking(|store| store.files_during(table, *at, times))?;
+        let versions = &self.copier.versions;
+        let files = versions.run_query_blocking(|store| store.files_during(table, *at, times))?;
         Ok(files.into_iter().filter(|file| selection.may_be_in_file(file)).collect())
     }
 

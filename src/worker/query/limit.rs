@@ -97,9 +97,8 @@ impl CandleChunks {
         let mut has_rows = BTreeSet::new();
         while end > self.selection.times.start && !short.is_empty() {
             let start = end.saturating_sub(window_us).max(self.selection.times.start);
-            let rows = self
-                .reader
-                .read(self.interval, &Selection::of_sources(short.keys()).during(start..end))?;
+            let window = Selection::of_sources(short.keys()).during(start..end);
+            let rows = self.reader.read(self.interval, &window)?;
             for of_source in rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
                 let source = of_source[0].candle.source();
                 let Some(lacking) = short.get_mut(&source) else { continue };

@@ -59,16 +59,14 @@ pub async fn latest(
     let assess = |row: Candle| {
         let (times, is_closed) =
             (row.open_us..row.open_us + row.interval_us, row.state != CandleState::Open);
-        let doubt =
-            timeline.candle_doubt(times, is_closed, row.complete || timeline.explains(row.open_us));
+        let doubt = timeline.candle_unproven_reason(
+            times,
+            is_closed,
+            row.complete || timeline.explains(row.open_us),
+        );
         (Candle { complete: doubt.is_none(), ..row }, doubt)
     };
     let proven_to = proofs.newest().and(timeline.proven_to());
-    Ok(ServedMinutes {
-        rows: rows.into_iter().map(assess).collect(),
-        withheld_us,
-        position,
-        proven_to,
-        others,
-    })
+    let rows = rows.into_iter().map(assess).collect();
+    Ok(ServedMinutes { rows, withheld_us, position, proven_to, others })
 }

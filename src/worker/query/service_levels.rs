@@ -1,6 +1,7 @@
 //! The service levels as this worker measures them, with the duration of each breach.
 
 use crate::ingest::model::IdRange;
+use crate::lock;
 use crate::query::worker_state::WorkerState;
 use crate::tiers::handle::ScopeData;
 use crate::tiers::hot::StreamView;
@@ -9,7 +10,7 @@ use cryptorun_core::model::slo::{Objective, RecoveryTimer, share};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::SloSample;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +27,7 @@ impl ServiceLevels {
     pub fn sample(&self, worker: &WorkerState) -> Vec<SloSample> {
         let now = Millis(worker.platform.clock.boot().0 / 1_000_000);
         let measured = measure(worker);
-        let mut timers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut timers = lock(&self.0);
         let sample = |objective: Objective| {
             let (thresholds, timer) =
                 (objective.thresholds(), timers.entry(objective).or_default());
@@ -63,18 +64,12 @@ pub fn missing_trades(view: &StreamView) -> (u64, u64) {
 }
 
 fn measure(worker: &WorkerState) -> Vec<(Objective, u64, String)> {
-    let mut values = vec![(
-        Objective::ClockSkew,
-        worker.session.clock_offset().lower_bound_ms(),
-        "worker".to_owned(),
-    )];
+    let skew_ms = worker.session.clock_offset().lower_bound_ms();
+    let mut values = vec![(Objective::ClockSkew, skew_ms, "worker".to_owned())];
     for view in worker.hot.streams() {
         let (venue, (missing, all)) = (view.source.venue, missing_trades(&view));
-        values.push((
-            Objective::HotLag,
-            Millis::from(worker.hot.lag(&view.source)).0,
-            venue.to_string(),
-        ));
+        let lag = Millis::from(worker.hot.lag(&view.source));
+        values.push((Objective::HotLag, lag.0, venue.to_string()));
         values.push((Objective::HotGaps, share(missing, all), venue.to_string()));
     }
     for (scope, handle) in
@@ -89,10 +84,9 @@ fn measure(worker: &WorkerState) -> Vec<(Objective, u64, String)> {
                     .then(|| add(Objective::CacheHits, share(recent.hits, recent.all)));
             }
             ScopeData::Tables(replica) => {
-                let tables = replica.inventory().into_values();
-                tables.for_each(|it| {
-                    add(Objective::Integrity, share(it.missing.max(it.damaged), it.files))
-                });
+                for it in replica.inventory().into_values() {
+                    add(Objective::Integrity, share(it.missing.max(it.damaged), it.files));
+                }
             }
             ScopeData::None => continue,
         }

@@ -138,11 +138,8 @@ pub fn summarize<'a>(
     let followed = timelines.clone().filter_map(|(_, it)| it.proof).map(|it| it.proven_to).min();
     let proven_to =
         followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
-    let mut summary = QualitySummary {
-        proven_to,
-        doubt: has_others.then_some(UnprovenReason::Imported),
-        ..QualitySummary::default()
-    };
+    let doubt = has_others.then_some(UnprovenReason::Imported);
+    let mut summary = QualitySummary { proven_to, doubt, withheld: Vec::new() };
     for (source, timeline) in timelines {
         let before_live = IdRange {
             first: times.start / MINUTE_US,
@@ -154,12 +151,12 @@ pub fn summarize<'a>(
         let is_in_tables = history.is_some_and(|it| {
             it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)
         });
-        let doubt = match timeline.doubt(times.clone(), false) {
+        let doubt = match timeline.unproven_reason(times.clone(), false) {
             Some(UnprovenReason::NotRecorded) if is_imported => {
-                timeline.live_doubt(times).max(Some(UnprovenReason::Imported))
+                timeline.live_unproven_reason(times).max(Some(UnprovenReason::Imported))
             }
             Some(UnprovenReason::Expired) if is_in_tables => {
-                timeline.live_doubt(times).max(Some(UnprovenReason::Archived))
+                timeline.live_unproven_reason(times).max(Some(UnprovenReason::Archived))
             }
             doubt => doubt,
         };

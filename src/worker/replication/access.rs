@@ -9,20 +9,20 @@
 //! 2. Before a scope's first directive, its data is not served outside the worker's own region.
 //! 3. Nodes and workers may read, and do nothing else.
 
+use crate::storage::save_json;
 use cryptorun_client::session::state::{KnownPeople, SessionState};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::{Actor, OperatorId, Role, lookup_actor};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
-use cryptorun_platform::disk::{self, Disk};
+use cryptorun_platform::disk::Disk;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 /// Relative to the data folder.
@@ -118,10 +118,8 @@ impl Access {
 
     /// Returns the region that a scope's data must stay in.
     pub fn residency(&self, scope: &ScopeId) -> Option<RegionName> {
-        self.session
-            .directive(scope)
-            .and_then(|it| it.residency)
-            .or(self.residencies.get(scope).cloned())
+        let assigned = self.session.directive(scope).and_then(|it| it.residency);
+        assigned.or(self.residencies.get(scope).cloned())
     }
 
     /// Describes each scope whose residency in `worker.yaml` differs from the cluster's. Such a scope's data is served
@@ -180,15 +178,7 @@ pub async fn persist_user_table(
     let mut told = session.watch_people();
     while let Some(Ok(())) = stop.run_until_cancelled(told.changed()).await {
         let Some(people) = told.borrow_and_update().clone() else { continue };
-        let (disk, (done, saved)) = (Arc::clone(&platform.disk), oneshot::channel());
-        let write = move || {
-            let text = serde_json::to_vec(&*people).map_err(io::Error::other);
-            drop(done.send(
-                text.and_then(|text| disk::replace(&*disk, Path::new(USER_TABLE_FILE), &text)),
-            ));
-        };
-        platform.spawn.blocking(Box::new(write)).await;
-        if let Ok(Err(error)) = saved.await {
+        if let Err(error) = save_json(&platform, USER_TABLE_FILE, &*people).await {
             tracing::warn!(%error, file = USER_TABLE_FILE, "cannot save the user table; retrying");
             told.mark_changed();
             stop.run_until_cancelled(tokio::time::sleep(SAVE_RETRY_INTERVAL)).await;

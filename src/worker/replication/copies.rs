@@ -1,11 +1,13 @@
 //! Row snapshots that other regions are copying. Each pins the store's state at one position, so it expires soon after
 //! its last request.
 
+use crate::lock;
 use crate::replication::protocol::RowsHead;
-use crate::storage::fenced_log::fence::{RowsCopy, Sink, SinkError};
+use crate::storage::fenced_log::fence::{RowsCopy, Sink};
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::net::ServiceError;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// A snapshot expires after this long without a request, and its reader must start over.
@@ -30,37 +32,32 @@ impl OpenSnapshots {
         sink: &Sink,
         cursor: Option<(u64, String)>,
         now: BootTime,
-    ) -> Result<(RowsHead, RowsCopy, Vec<Vec<u8>>), String> {
-        self.lock_snapshots().retain(|_, open| now - open.last_used < SNAPSHOT_IDLE_TIMEOUT);
+    ) -> Result<(RowsHead, RowsCopy, Vec<Vec<u8>>), ServiceError> {
+        lock(&self.0).retain(|_, open| now - open.last_used < SNAPSHOT_IDLE_TIMEOUT);
         let (number, after, copy) = match cursor {
             Some((number, after)) => {
-                let mut open = self.lock_snapshots();
+                let mut open = lock(&self.0);
                 let known =
                     open.get_mut(&number).ok_or("this copy has expired; start a new one")?;
                 known.last_used = now;
                 (number, Some(after), known.copy.clone())
             }
             None => {
-                let copy = sink.copy_rows().await.map_err(|error| error.to_string())?;
-                let mut open = self.lock_snapshots();
+                let copy = sink.copy_rows().await?;
+                let mut open = lock(&self.0);
                 if open.len() >= OPEN_SNAPSHOTS_MAX {
-                    return Err("other regions are copying; retry later".to_owned());
+                    return Err("other regions are copying; retry later".into());
                 }
                 let number = open.last_key_value().map_or(1, |(last, _)| last + 1);
                 open.insert(number, OpenSnapshot { copy: copy.clone(), last_used: now });
                 (number, None, copy)
             }
         };
-        let page = sink.read_page(&copy, after, PAGE_BYTES).await;
-        let page = page.map_err(|error: SinkError| error.to_string())?;
+        let page = sink.read_page(&copy, after, PAGE_BYTES).await?;
         if page.next.is_none() {
-            self.lock_snapshots().remove(&number);
+            lock(&self.0).remove(&number);
         }
         let head = RowsHead { copy: number, at: copy.at, count: copy.count, next: page.next };
         Ok((head, copy, page.rows))
-    }
-
-    fn lock_snapshots(&self) -> MutexGuard<'_, BTreeMap<u64, OpenSnapshot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,7 +4,7 @@
 //! stop replication. Each fetch is a long poll, so a new batch arrives in half a round trip. The sink checks every
 //! record against the epochs that the cluster committed, regardless of which region sent it.
 
-use crate::replication::peers::Regions;
+use crate::replication::peers::{FetchError, Regions};
 use crate::replication::protocol::{
     self, FETCH, FetchRequest, ROWS, RowsRequest, TAIL, TailRequest,
 };
@@ -17,6 +17,7 @@ use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::scope::Epoch;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::CallError;
@@ -56,11 +57,13 @@ pub enum FollowStep {
     Diverged(u64),
 }
 
+pub type BlobError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Copies the files that a tier's records refer to, which are stored outside the log.
 #[async_trait]
 pub trait BlobCopier: Send + Sync {
     /// Copies from region `from` the files that `records` refer to and this region lacks.
-    async fn copy(&self, records: &[Bytes], from: &RegionName) -> Result<(), String>;
+    async fn copy(&self, records: &[Bytes], from: &RegionName) -> Result<(), BlobError>;
 }
 
 /// Fetches and applies the records after the end of a sink's chain.
@@ -93,7 +96,7 @@ impl Follower {
         Self { sink, regions, blobs, avoid, rev: 0, round_robin_index: 0, copying, source_end }
     }
 
-    async fn copy_blobs(&self, records: &[Bytes], from: &RegionName) -> Result<(), String> {
+    async fn copy_blobs(&self, records: &[Bytes], from: &RegionName) -> Result<(), BlobError> {
         match &self.blobs {
             Some(blobs) => blobs.copy(records, from).await,
             None => Ok(()),
@@ -107,93 +110,73 @@ impl Follower {
         upstream: Option<&RegionName>,
     ) -> FollowStep {
         if let Some(copying) = self.copying.clone() {
-            return self.copy_next_page(directive, copying).await;
+            let source = copying.source.clone();
+            let copied = self.copy_next_page(directive, copying).await;
+            self.copying = copied.as_ref().ok().cloned().flatten();
+            return match copied {
+                Ok(Some(_)) => FollowStep::Copied,
+                Ok(None) => FollowStep::Applied { count: 1, crosses_epoch: true },
+                Err(error) => {
+                    self.avoid_source(&source, BACKOFF_AFTER_ERROR);
+                    FollowStep::Failed(format!("{source}: {error}"))
+                }
+            };
         }
         let Some(source) = self.choose_source(directive, upstream) else {
             tokio::time::sleep(NO_SOURCE_DELAY).await;
             return FollowStep::Failed("no other region is reachable".into());
         };
         let wait = if Some(&source) == upstream { PRIMARY_LONG_POLL } else { REPLICA_LONG_POLL };
-        let request = FetchRequest {
-            scope: self.sink.scope().clone(),
-            after: self.sink.view().end,
-            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(0),
+        let (scope, after) = (self.sink.scope(), self.sink.view().end);
+        let request = FetchRequest { scope: scope.clone(), after, wait_ms: Millis::from(wait).0 };
+        let response =
+            self.regions.request(scope, &source, FETCH, request, wait + RESPONSE_TIMEOUT);
+        let (head, records) = match response.await {
+            Ok(response) => response,
+            Err(error) => {
+                let timed_out = matches!(error, FetchError::Call(CallError::TimedOut));
+                let backoff = if timed_out { BACKOFF_AFTER_TIMEOUT } else { BACKOFF_AFTER_ERROR };
+                self.avoid_source(&source, backoff);
+                return FollowStep::Failed(format!("{source}: {error}"));
+            }
         };
-        let (body, call_timeout) = (protocol::encode_request(&request), wait + RESPONSE_TIMEOUT);
-        let asked = self.regions.call(self.sink.scope(), &source, FETCH, body, call_timeout).await;
-        let timed_out = matches!(asked, Err(CallError::TimedOut));
-        let asked = asked
-            .map_err(|error| error.to_string())
-            .and_then(|body| protocol::decode_response(&body));
-        match asked {
-            Ok((head, records)) => {
-                self.source_end = head.end;
-                if let Some(oldest) = head.oldest {
-                    let scope = self.sink.scope();
-                    tracing::info!(%scope, %source, oldest, "copying rows: the needed records were deleted");
-                    self.copying = Some(RowCopyProgress { source, cursor: None, staged_rows: 0 });
-                    return FollowStep::Copied;
-                }
-                let step = match self.copy_blobs(&records, &source).await {
-                    Ok(()) => self.apply(&directive.epochs, records).await,
-                    Err(reason) => FollowStep::Failed(reason),
-                };
-                if matches!(step, FollowStep::Failed(_) | FollowStep::Diverged(_)) {
-                    self.avoid_source(&source, BACKOFF_AFTER_ERROR);
-                }
-                step
-            }
-            Err(reason) => {
-                self.avoid_source(
-                    &source,
-                    if timed_out { BACKOFF_AFTER_TIMEOUT } else { BACKOFF_AFTER_ERROR },
-                );
-                FollowStep::Failed(format!("{source}: {reason}"))
-            }
+        self.source_end = head.end;
+        if let Some(oldest) = head.oldest {
+            tracing::info!(%scope, %source, oldest, "copying rows: the needed records were deleted");
+            self.copying = Some(RowCopyProgress { source, cursor: None, staged_rows: 0 });
+            return FollowStep::Copied;
         }
+        let step = match self.copy_blobs(&records, &source).await {
+            Ok(()) => self.apply(&directive.epochs, records).await,
+            Err(error) => FollowStep::Failed(error.to_string()),
+        };
+        if matches!(step, FollowStep::Failed(_) | FollowStep::Diverged(_)) {
+            self.avoid_source(&source, BACKOFF_AFTER_ERROR);
+        }
+        step
     }
 
-    /// Fetches and stages one page of rows. After the last page, installs all staged rows together.
+    /// Fetches and stages one page of rows. After the last page, installs all staged rows together and returns `None`.
     async fn copy_next_page(
-        &mut self,
+        &self,
         directive: &Directive,
         copying: RowCopyProgress,
-    ) -> FollowStep {
+    ) -> Result<Option<RowCopyProgress>, FetchError> {
         let RowCopyProgress { source, cursor, staged_rows } = copying;
-        let request = RowsRequest { scope: self.sink.scope().clone(), copy: cursor.clone() };
-        let (scope, asked) = (self.sink.scope(), protocol::encode_request(&request));
-        let answer = self.regions.call(scope, &source, ROWS, asked, PAGE_TIMEOUT).await;
-        let page = answer.map_err(|error| error.to_string());
-        let page = page.and_then(|body| protocol::decode_page(protocol::decode_response(&body)?.1));
-        let done = async {
-            let (head, last, rows) = page?;
-            let staged_rows = staged_rows + rows.len() as u64;
-            self.sink.stage(rows, cursor.is_none()).await.map_err(|error| error.to_string())?;
-            if let Some(next) = head.next {
-                return Ok(Some((head.copy, next, staged_rows)));
-            }
-            let epochs = directive.epochs.clone();
-            let taken = self.sink.install_staged(head.at, last, head.count, epochs).await;
-            let scope = self.sink.scope();
-            tracing::info!(%scope, %source, rows = staged_rows, at = head.at.seq, "rows copied");
-            taken.map(|()| None).map_err(|error| error.to_string())
-        };
-        match done.await {
-            Ok(Some((copy, next, staged_rows))) => {
-                self.copying =
-                    Some(RowCopyProgress { source, cursor: Some((copy, next)), staged_rows });
-                FollowStep::Copied
-            }
-            Ok(None) => {
-                self.copying = None;
-                FollowStep::Applied { count: 1, crosses_epoch: true }
-            }
-            Err(reason) => {
-                self.copying = None;
-                self.avoid_source(&source, BACKOFF_AFTER_ERROR);
-                FollowStep::Failed(format!("{source}: {reason}"))
-            }
+        let (scope, is_first) = (self.sink.scope(), cursor.is_none());
+        let request = RowsRequest { scope: scope.clone(), copy: cursor };
+        let (_, page) = self.regions.request(scope, &source, ROWS, request, PAGE_TIMEOUT).await?;
+        let (head, last, rows) = protocol::decode_page(page)?;
+        let staged_rows = staged_rows + rows.len() as u64;
+        self.sink.stage(rows, is_first).await?;
+        if let Some(next) = head.next {
+            let cursor = Some((head.copy, next));
+            return Ok(Some(RowCopyProgress { source, cursor, staged_rows }));
         }
+        let epochs = directive.epochs.clone();
+        let installed = self.sink.install_staged(head.at, last, head.count, epochs).await;
+        tracing::info!(%scope, %source, rows = staged_rows, at = head.at.seq, "rows copied");
+        Ok(installed.map(|()| None)?)
     }
 
     /// Fetches the records up to `to` from sealed sinks, and adopts them under the reserved token.
@@ -202,46 +185,31 @@ impl Follower {
         token: Token,
         to: Position,
         from: &[RegionName],
-    ) -> Result<(), String> {
-        let mut last = String::from("no sealed sink has it");
+    ) -> Result<(), FetchError> {
+        let (scope, timeout) = (self.sink.scope(), PRIMARY_LONG_POLL + RESPONSE_TIMEOUT);
+        let mut last_failure = String::from("no sealed sink has it");
         for source in from {
             while self.sink.view().end.seq < to.seq {
                 let after = self.sink.view().end;
-                let request = TailRequest { scope: self.sink.scope().clone(), token, after };
-                let (asked, call_timeout) =
-                    (protocol::encode_request(&request), PRIMARY_LONG_POLL + RESPONSE_TIMEOUT);
-                let body =
-                    self.regions.call(self.sink.scope(), source, TAIL, asked, call_timeout).await;
-                let body = body.map_err(|error| error.to_string());
-                let taken = match body.and_then(|body| protocol::decode_response(&body)) {
-                    Ok((_, records)) => match self.copy_blobs(&records, source).await {
-                        Ok(()) => {
-                            self.sink.adopt(token, to, records).await.map_err(|e| e.to_string())
-                        }
-                        Err(reason) => Err(reason),
-                    },
-                    Err(reason) => Err(reason),
+                let adopt = async {
+                    let request = TailRequest { scope: scope.clone(), token, after };
+                    let (_, records) =
+                        self.regions.request(scope, source, TAIL, request, timeout).await?;
+                    self.copy_blobs(&records, source).await?;
+                    Ok::<_, FetchError>(self.sink.adopt(token, to, records).await?)
                 };
-                match taken {
-                    Ok(0) => {
-                        last = format!("{source} has nothing after record {}", after.seq);
-                        break;
-                    }
-                    Ok(_) => {}
-                    Err(reason) => {
-                        last = format!("{source}: {reason}");
-                        break;
-                    }
-                }
-            }
-            if self.sink.view().end.seq >= to.seq {
+                last_failure = match adopt.await {
+                    Ok(0) => format!("{source} has nothing after record {}", after.seq),
+                    Ok(_) => continue,
+                    Err(error) => format!("{source}: {error}"),
+                };
                 break;
             }
         }
         match self.sink.view().end {
             end if end == to => Ok(()),
-            end if end.seq > to.seq => Err(format!("this sink ends at {end}, beyond {to}")),
-            _ => Err(last),
+            end if end.seq > to.seq => Err(FetchError::BeyondTail { end, to }),
+            _ => Err(FetchError::NoSource(last_failure)),
         }
     }
 
@@ -261,12 +229,11 @@ impl Follower {
                         self.regions.record_arrival(&epoch.region);
                     }
                 }
-                let turning =
+                let crosses_epoch =
                     new().any(|h| matches!(h.kind, BatchKind::Barrier | BatchKind::EpochStart));
-                if count == 0 {
-                    FollowStep::CaughtUp
-                } else {
-                    FollowStep::Applied { count, crosses_epoch: turning }
+                match count {
+                    0 => FollowStep::CaughtUp,
+                    _ => FollowStep::Applied { count, crosses_epoch },
                 }
             }
             Err(SinkError::NotGranted { .. }) => FollowStep::NotGranted,
@@ -287,15 +254,11 @@ impl Follower {
         }
         self.avoid.retain(|_, until| *until > now);
         // The probe detects a cut link within a second; a fetch would take three to time out.
-        let open: Vec<_> = directive
-            .peers
-            .iter()
-            .map(|peer| &peer.region)
-            .filter(|region| {
-                let (is_avoided, scope) = (self.avoid.contains_key(*region), self.sink.scope());
-                !is_avoided && self.regions.is_reachable(scope, region)
-            })
-            .collect();
+        let is_usable = |region: &&RegionName| {
+            !self.avoid.contains_key(*region)
+                && self.regions.is_reachable(self.sink.scope(), region)
+        };
+        let open: Vec<_> = directive.peers.iter().map(|it| &it.region).filter(is_usable).collect();
         if let Some(up) = upstream.filter(|up| open.contains(up)) {
             return Some(up.clone());
         }

@@ -1,7 +1,7 @@
 //! Collects a scope's forks from its member regions, for review and merging.
 
-use crate::replication::peers::Regions;
-use crate::replication::protocol::{self, FORKS, ForksRequest};
+use crate::replication::peers::{FetchError, Regions};
+use crate::replication::protocol::{FORKS, ForksRequest};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::record::decode_header;
 use bytes::Bytes;
@@ -25,27 +25,30 @@ pub struct FetchedForks {
     pub failed_regions: BTreeMap<RegionName, String>,
 }
 
+/// The reason why the fetched forks are not the reviewed ones.
+#[derive(Debug, thiserror::Error)]
+pub enum ForkReviewError {
+    #[error("the forks have changed since they were reviewed")]
+    Changed,
+    /// Some regions did not respond. Each entry names a region and its error.
+    #[error("{}", _0.join("; "))]
+    Unavailable(Vec<String>),
+}
+
 impl FetchedForks {
     /// Returns the records if the forks still have the digest that was reviewed.
-    ///
-    /// # Errors
-    /// The digest differs, because the forks have changed or a region did not respond.
     pub fn into_reviewed_records(
         self,
         reviewed_digest: Hash,
-    ) -> Result<Vec<(RegionName, Bytes)>, String> {
+    ) -> Result<Vec<(RegionName, Bytes)>, ForkReviewError> {
         if digest(&self.forks) == reviewed_digest {
             return Ok(self.records);
         }
-        let unheard: Vec<String> = self
-            .failed_regions
-            .iter()
-            .map(|(region, reason)| format!("{region}: {reason}"))
-            .collect();
-        Err(match unheard.is_empty() {
-            true => "the forks have changed since they were reviewed".to_owned(),
-            false => unheard.join("; "),
-        })
+        if self.failed_regions.is_empty() {
+            return Err(ForkReviewError::Changed);
+        }
+        let causes = self.failed_regions.iter().map(|(region, cause)| format!("{region}: {cause}"));
+        Err(ForkReviewError::Unavailable(causes.collect()))
     }
 
     fn add_region(&mut self, sink: &Sink, region: &RegionName, records: Vec<Bytes>) {
@@ -72,7 +75,7 @@ pub async fn gather(sink: &Sink, regions: &Regions, others: &[RegionName]) -> Fe
     for region in others.iter().filter(|region| *region != sink.region()) {
         match fetch_fork_records(scope, regions, region).await {
             Ok(records) => gathered.add_region(sink, region, records),
-            Err(reason) => drop(gathered.failed_regions.insert(region.clone(), reason)),
+            Err(reason) => drop(gathered.failed_regions.insert(region.clone(), reason.to_string())),
         }
     }
     gathered
@@ -82,13 +85,11 @@ async fn fetch_fork_records(
     scope: &ScopeId,
     regions: &Regions,
     region: &RegionName,
-) -> Result<Vec<Bytes>, String> {
+) -> Result<Vec<Bytes>, FetchError> {
     let mut records: Vec<Bytes> = Vec::new();
     loop {
         let request = ForksRequest { scope: scope.clone(), skip: records.len() };
-        let body = protocol::encode_request(&request);
-        let answer = regions.call(scope, region, FORKS, body, RESPONSE_TIMEOUT).await;
-        let (_, more) = protocol::decode_response(&answer.map_err(|error| error.to_string())?)?;
+        let (_, more) = regions.request(scope, region, FORKS, request, RESPONSE_TIMEOUT).await?;
         if more.is_empty() {
             return Ok(records);
         }

@@ -6,18 +6,23 @@
 //!
 //! Cold-tier files use a separate connection, so that they never delay trades or leases.
 
+use super::protocol::{ProtocolError, SinkHead, decode_response, encode_request};
+use crate::lock;
+use crate::storage::fenced_log::fence::SinkError;
 use bytes::Bytes;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::session::worker_name;
 use cryptorun_core::types::link_stats::{Path, PathMonitor};
+use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::framed::PeerTarget;
 use cryptorun_platform::net::{CallError, Duplex, Peers};
+use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Sets a worker's address in the network layer, or removes it if given `None`.
@@ -25,6 +30,25 @@ pub type SetAddress = Box<dyn Fn(u64, Option<PeerTarget>) + Send + Sync>;
 
 /// Set in a worker's number to select its file transfer connection.
 const BULK_CONNECTION_BIT: u64 = 1 << 63;
+
+/// A failure to copy records or rows from other regions.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Protocol(#[from] ProtocolError),
+    #[error(transparent)]
+    Sink(#[from] SinkError),
+    /// The files that the records refer to could not be copied.
+    #[error(transparent)]
+    Blobs(#[from] Box<dyn std::error::Error + Send + Sync>),
+    /// No region supplied the data; the text says why.
+    #[error("{0}")]
+    NoSource(String),
+    #[error("this sink ends at {end}, beyond {to}")]
+    BeyondTail { end: Position, to: Position },
+}
 
 pub struct Regions {
     pub peers: Arc<dyn Peers>,
@@ -125,10 +149,21 @@ impl Regions {
         body: Bytes,
         call_timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        match self.worker_for(scope, region) {
-            Some(number) => self.peers.call(number, kind, body, call_timeout).await,
-            None => Err(CallError::Unreachable),
-        }
+        let number = self.worker_for(scope, region).ok_or(CallError::Unreachable)?;
+        self.peers.call(number, kind, body, call_timeout).await
+    }
+
+    /// Sends a request of the replication protocol, and decodes the response.
+    pub async fn request(
+        &self,
+        scope: &ScopeId,
+        region: &RegionName,
+        kind: u8,
+        request: impl Serialize,
+        timeout: Duration,
+    ) -> Result<(SinkHead, Vec<Bytes>), FetchError> {
+        let response = self.call(scope, region, kind, encode_request(&request), timeout).await?;
+        Ok(decode_response(&response)?)
     }
 
     /// Opens a file transfer stream to the worker that serves a cold scope in a region.
@@ -235,7 +270,7 @@ impl Regions {
     }
 
     fn book(&self) -> MutexGuard<'_, AddressBook> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.book)
     }
 }
 

@@ -9,13 +9,14 @@
 //! Requests and response headers are JSON. Records follow as the exact bytes that are hashed. Files that records refer
 //! to are sent in streams (`cold/transfer.rs`).
 
-use crate::storage::fenced_log::record::{BatchHeader, BatchRecord, decode_header};
+use crate::storage::fenced_log::record::{BatchHeader, RecordError, decode_header};
 use bytes::Bytes;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
+use cryptorun_platform::net::ServiceError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -107,12 +108,40 @@ pub struct SinkHead {
     pub oldest: Option<u64>,
 }
 
+/// A request or response that cannot be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolError {
+    /// A JSON part is invalid; `context` says which.
+    #[error("{context}: {cause}")]
+    Json { context: &'static str, cause: String },
+    #[error("a response of {len} bytes is truncated at {at}")]
+    Truncated { len: usize, at: usize },
+    #[error("{0} without a header")]
+    NoHeader(&'static str),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+impl From<ProtocolError> for ServiceError {
+    fn from(error: ProtocolError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+fn decode_json<T: DeserializeOwned>(
+    json: &[u8],
+    context: &'static str,
+) -> Result<T, ProtocolError> {
+    serde_json::from_slice(json)
+        .map_err(|it| ProtocolError::Json { context, cause: it.to_string() })
+}
+
 pub fn encode_request(request: &impl Serialize) -> Bytes {
     serde_json::to_vec(request).map(Bytes::from).unwrap_or_default()
 }
 
-pub fn decode_request<T: DeserializeOwned>(body: &Bytes) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("cannot decode the request: {error}"))
+pub fn decode_request<T: DeserializeOwned>(body: &Bytes) -> Result<T, ProtocolError> {
+    decode_json(body, "cannot decode the request")
 }
 
 pub fn encode_response(head: &SinkHead, records: &[Bytes]) -> Bytes {
@@ -126,21 +155,19 @@ pub fn encode_response(head: &SinkHead, records: &[Bytes]) -> Bytes {
     out.into()
 }
 
-pub fn decode_response(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), String> {
+pub fn decode_response(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), ProtocolError> {
     let mut parts = Vec::new();
     let mut at = 0;
     while at < body.len() {
-        let broken = || format!("a response of {} bytes is truncated at {at}", body.len());
+        let broken = || ProtocolError::Truncated { len: body.len(), at };
         let len = body.get(at..at + 4).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes);
         let len = len.ok_or_else(broken)? as usize;
         let end = at.checked_add(4 + len).filter(|end| *end <= body.len()).ok_or_else(broken)?;
         parts.push(body.slice(at + 4..end));
         at = end;
     }
-    let (head, records) = parts.split_first().ok_or("a response without a header")?;
-    let head = serde_json::from_slice(head)
-        .map_err(|error| format!("invalid response header: {error}"))?;
-    Ok((head, records.to_vec()))
+    let (head, records) = parts.split_first().ok_or(ProtocolError::NoHeader("a response"))?;
+    Ok((decode_json(head, "invalid response header")?, records.to_vec()))
 }
 
 pub fn encode_page(
@@ -149,20 +176,21 @@ pub fn encode_page(
     last: &BatchHeader,
     page: Vec<Vec<u8>>,
 ) -> Bytes {
-    let last = BatchRecord { header: *last, proofs: Vec::new(), rows: Vec::new() }.encode();
+    let last = last.encode();
     let rows = serde_json::to_vec(rows).unwrap_or_default();
     let blocks: Vec<Bytes> = [rows, last].into_iter().chain(page).map(Bytes::from).collect();
     encode_response(head, &blocks)
 }
 
 /// Decodes a response's blocks as a page of rows.
-pub fn decode_page(blocks: Vec<Bytes>) -> Result<(RowsHead, BatchHeader, Vec<Bytes>), String> {
+pub fn decode_page(
+    blocks: Vec<Bytes>,
+) -> Result<(RowsHead, BatchHeader, Vec<Bytes>), ProtocolError> {
     let mut blocks = blocks.into_iter();
     let (Some(head), Some(last)) = (blocks.next(), blocks.next()) else {
-        return Err("a page of rows without a header".to_owned());
+        return Err(ProtocolError::NoHeader("a page of rows"));
     };
-    let head = serde_json::from_slice(&head).map_err(|error| format!("a page's head: {error}"))?;
-    Ok((head, decode_header(&last).map_err(|error| error.to_string())?, blocks.collect()))
+    Ok((decode_json(&head, "a page's head")?, decode_header(&last)?, blocks.collect()))
 }
 
 #[cfg(test)]

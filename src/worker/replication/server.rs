@@ -9,11 +9,12 @@ use crate::replication::protocol::{
     self, FETCH, FORKS, FetchRequest, ForksRequest, PING, POSITION, PositionRequest,
     RESPONSE_BYTES_MAX, ROWS, RowsRequest, SinkHead, TAIL, TailRequest, WAIT_MS_MAX,
 };
-use crate::storage::fenced_log::fence::{Sink, SinkError, SinkView};
+use crate::storage::fenced_log::fence::{Sink, SinkError};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Position;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::identity::Class;
 use cryptorun_platform::net::{Duplex, Peer, Service, ServiceError};
@@ -51,6 +52,12 @@ pub struct DataService {
     calls: BTreeMap<u8, Arc<dyn CallHandler>>,
     streams: BTreeMap<u8, Arc<dyn StreamHandler>>,
     stop: CancellationToken,
+}
+
+impl From<SinkError> for ServiceError {
+    fn from(error: SinkError) -> Self {
+        Self(error.to_string())
+    }
 }
 
 impl DataService {
@@ -96,9 +103,8 @@ impl DataService {
 
     fn authorized_sink(&self, from: &Peer, scope: &ScopeId) -> Result<&Sink, ServiceError> {
         let sink = self.sinks.get(scope).ok_or_else(|| format!("no sink of {scope} here"))?;
-        let directive = self
-            .session
-            .directive(scope)
+        let directive = self.session.directive(scope);
+        let directive = directive
             .ok_or_else(|| format!("{scope}: the cluster has not sent its members yet"))?;
         let is_member = directive.peers.iter().any(|peer| peer.region.as_str() == from.id.region);
         if !is_member {
@@ -125,19 +131,17 @@ impl DataService {
     async fn respond_with_records(
         &self,
         sink: &Sink,
-        after: cryptorun_core::types::position::Position,
+        after: Position,
     ) -> Result<Bytes, ServiceError> {
-        let head = |sink: &Sink| self.head(sink, &sink.view());
-        match sink.read(after, RESPONSE_BYTES_MAX).await {
-            Ok(records) => Ok(protocol::encode_response(&head(sink), &records.unwrap_or_default())),
-            Err(SinkError::TooOld { oldest }) => {
-                Ok(protocol::encode_response(&SinkHead { oldest: Some(oldest), ..head(sink) }, &[]))
-            }
-            Err(error) => Err(error.to_string().into()),
-        }
+        let (records, oldest) = match sink.read(after, RESPONSE_BYTES_MAX).await {
+            Err(SinkError::TooOld { oldest }) => (Vec::new(), Some(oldest)),
+            read => (read?.unwrap_or_default(), None),
+        };
+        Ok(protocol::encode_response(&SinkHead { oldest, ..self.head(sink) }, &records))
     }
 
-    fn head(&self, sink: &Sink, view: &SinkView) -> SinkHead {
+    fn head(&self, sink: &Sink) -> SinkHead {
+        let view = sink.view();
         SinkHead {
             region: sink.region().clone(),
             end: view.end,
@@ -161,7 +165,7 @@ impl Service for DataService {
             POSITION => {
                 let PositionRequest { scope } = protocol::decode_request(&body)?;
                 let sink = self.authorized_sink(from, &scope)?;
-                Ok(protocol::encode_response(&self.head(sink, &sink.view()), &[]))
+                Ok(protocol::encode_response(&self.head(sink), &[]))
             }
             FETCH => self.fetch(from, &body).await,
             TAIL => {
@@ -184,14 +188,14 @@ impl Service for DataService {
                 };
                 let all = sink.fork_records().await.into_iter().skip(skip);
                 let records: Vec<Bytes> = all.take_while(fits).collect();
-                Ok(protocol::encode_response(&self.head(sink, &sink.view()), &records))
+                Ok(protocol::encode_response(&self.head(sink), &records))
             }
             ROWS => {
                 let RowsRequest { scope, copy } = protocol::decode_request(&body)?;
                 let sink = self.authorized_sink(from, &scope)?;
                 let now = self.clock.boot();
                 let (head, copy, rows) = self.copies.page(sink, copy, now).await?;
-                Ok(protocol::encode_page(&self.head(sink, &sink.view()), &head, &copy.last, rows))
+                Ok(protocol::encode_page(&self.head(sink), &head, &copy.last, rows))
             }
             other => match self.calls.get(&other) {
                 Some(handler) => handler.handle_call(self, from, kind, &body).await,

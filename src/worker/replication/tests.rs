@@ -5,6 +5,7 @@ use super::peers::Regions;
 use super::peers::tests::peer;
 use super::protocol::{self, FETCH, FetchRequest, WAIT_MS_MAX};
 use super::server::DataService;
+use crate::app::assembly::testkit::{EAST, WEST};
 use crate::replication::access::Access;
 use crate::replication::access::tests::{directive, id, session};
 use crate::storage::fenced_log::fence::tests::{CandleSink, Host, sink_with_history};
@@ -19,9 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
 
 /// A transport that calls the other region's service directly.
 struct InProcessPeers(DataService);

@@ -15,6 +15,7 @@ use crate::scope::tier::{
 use crate::scope::{ScopeContext, ScopeWorkerStatus};
 use crate::storage::fenced_log::fence::SinkError;
 use crate::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
+use crate::storage::fenced_log::store::StoreError;
 use cryptorun_client::session::client::ReleaseOutcome;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};
@@ -67,7 +68,9 @@ pub struct PrimaryWriter<'a, T: TierWriter> {
 }
 
 /// A merge order, and the receiver for its forks, which are fetched in the background.
-type ForkFetch<F> = (Order, oneshot::Receiver<Result<Option<F>, String>>);
+type ForkFetch<F> = (Order, oneshot::Receiver<Fetched<F>>);
+/// The fetched forks; `None` for a tier that has no forks.
+type Fetched<F> = Result<Option<F>, TierError>;
 
 struct DrainState {
     barrier: Position,
@@ -78,22 +81,12 @@ struct DrainState {
 impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     pub fn new(context: &'a ScopeContext, tier: &'a mut T, token: Token) -> Self {
         let opened_at = context.platform.clock.wall();
-        Self {
-            context,
-            tier,
-            token,
-            opened_at,
-            drained: None,
-            abandoned_drain: None,
-            fork_fetch: None,
-        }
+        let (drained, abandoned_drain, fork_fetch) = (None, None, None);
+        Self { context, tier, token, opened_at, drained, abandoned_drain, fork_fetch }
     }
 
     pub async fn run(mut self, stop: &CancellationToken) -> EpochEnd {
-        let end = match self.write_loop(stop).await {
-            Ok(end) => end,
-            Err(error) => epoch_end_for(error),
-        };
+        let end = self.write_loop(stop).await.unwrap_or_else(epoch_end_for);
         if matches!(end, EpochEnd::LeaseLost | EpochEnd::Fenced) {
             self.fork_pending_rows().await;
         }
@@ -101,9 +94,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         // After a failure the batch stays due, so that a writer that keeps failing is seen as stalled.
         if !matches!(end, EpochEnd::Failed(_)) {
             self.context.status.send_modify(|status| status.write_deadline = None);
-        }
-        let scope = self.context.sink.scope();
-        if !matches!(end, EpochEnd::Failed(_)) {
+            let scope = self.context.sink.scope();
             tracing::warn!(%scope, token = %self.token, ?end, "writing ended");
         }
         end
@@ -238,10 +229,10 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     async fn merge_forks(
         &mut self,
         order: Order,
-        found: Result<Option<T::ForkData>, String>,
+        found: Fetched<T::ForkData>,
     ) -> Result<(), TierError> {
         let end = match found {
-            Err(why) => ReconcileEnd::Failed { why },
+            Err(error) => ReconcileEnd::Failed { why: error.to_string() },
             Ok(forked) => {
                 let ForkMergeResult { fates, gained: trades } = match self.tier.forks().zip(forked)
                 {
@@ -276,10 +267,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     }
 
     async fn drain_input(&mut self) -> Result<(), TierError> {
-        match self.tier.reader() {
-            Some(reader) => reader.drain_input().await,
-            None => Ok(()),
-        }
+        let Some(reader) = self.tier.reader() else { return Ok(()) };
+        reader.drain_input().await
     }
 
     fn has_backlog(&mut self) -> bool {
@@ -339,12 +328,9 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         if self.drained.is_none() {
             self.drain(None, RESERVE_AFTER_RELEASE).await?;
         }
-        let parts = self.context;
-        let end = parts.sink.view().end;
-        parts
-            .client
-            .release(parts.sink.scope(), self.token, end, Some(RESERVE_AFTER_RELEASE))
-            .await;
+        let ScopeContext { sink, client, .. } = self.context;
+        let end = sink.view().end;
+        client.release(sink.scope(), self.token, end, Some(RESERVE_AFTER_RELEASE)).await;
         Ok(EpochEnd::Released)
     }
 
@@ -438,15 +424,9 @@ async fn hand_over(parts: &ScopeContext, over: &HandOver) -> EpochEnd {
 }
 
 /// Waits for the background fetch of forks. Never returns if there is none.
-async fn wait_for_forks<F>(
-    gathering: &mut Option<ForkFetch<F>>,
-) -> (Order, Result<Option<F>, String>) {
-    match gathering {
-        Some((order, found)) => {
-            (*order, found.await.unwrap_or_else(|_| Err("the worker is stopping".to_owned())))
-        }
-        None => std::future::pending().await,
-    }
+async fn wait_for_forks<F>(gathering: &mut Option<ForkFetch<F>>) -> (Order, Fetched<F>) {
+    let Some((order, found)) = gathering else { return std::future::pending().await };
+    (*order, found.await.unwrap_or_else(|_| Err(SinkError::from(StoreError::Stopped).into())))
 }
 
 enum WriterAction {

@@ -4,6 +4,7 @@
 //! or, if no other region keeps the scope, from the rows that can still be read.
 
 use crate::ingest::pace::exponential_delay;
+use crate::replication::peers::FetchError;
 use crate::replication::protocol::{self, ROWS, RowsRequest};
 use crate::scope::validation::{PeerRegions, Validator};
 use crate::storage::fenced_log::fence::{Sink, SinkError};
@@ -34,10 +35,8 @@ pub struct Scrubber {
 impl Scrubber {
     #[boxed]
     pub async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(async {
-            tokio::join!(self.scrub_loop(), self.retry_rejected_records())
-        })
-        .await;
+        let work = async { tokio::join!(self.scrub_loop(), self.retry_rejected_records()) };
+        stop.run_until_cancelled(work).await;
     }
 
     /// Retries the records that the store rejected. A replica would otherwise retry only when the next record arrives.
@@ -57,12 +56,10 @@ impl Scrubber {
         };
         loop {
             let begun = self.clock.boot();
-            for error in
-                [self.sink.scrub_log().await.err().map(error_text), self.scrub_store().await.err()]
-            {
-                error.inspect(
-                    |error| tracing::warn!(scope = %self.sink.scope(), error, "the scrub failed"),
-                );
+            let results =
+                [self.sink.scrub_log().await.map_err(Into::into), self.scrub_store().await];
+            for error in results.into_iter().filter_map(Result::err).map(|it| it.to_string()) {
+                tracing::warn!(scope = %self.sink.scope(), error, "the scrub failed");
             }
             let rest = rest_for(self.clock.boot() - begun);
             let due = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY).max(rest);
@@ -85,10 +82,10 @@ impl Scrubber {
         }
     }
 
-    async fn scrub_store(&self) -> Result<(), String> {
+    async fn scrub_store(&self) -> Result<(), FetchError> {
         let findings = self.sink.findings();
         let was_reported = findings.damage(StoredPart::Store).is_some();
-        let Some(mut fault) = self.sink.examine_store().await.map_err(error_text)? else {
+        let Some(mut fault) = self.sink.examine_store().await? else {
             // Rebuild if the connection in use has reported damage that a fresh connection does not detect.
             return if was_reported { self.rebuild().await } else { Ok(()) };
         };
@@ -96,7 +93,7 @@ impl Scrubber {
         if let (StoreFault::Tables(_), Some(validator)) = (&fault, &self.validator)
             && validator.restore_rows().await
         {
-            match self.sink.examine_store().await.map_err(error_text)? {
+            match self.sink.examine_store().await? {
                 Some(remaining) => fault = remaining,
                 None => {
                     findings.repaired(StoredPart::Store, "restored rows from the tables");
@@ -106,22 +103,22 @@ impl Scrubber {
         }
         match self.sink.repair_store(fault).await {
             Err(SinkError::Store(error)) if error.is_damage() => self.rebuild().await,
-            repaired => repaired.map_err(error_text),
+            repaired => Ok(repaired?),
         }
     }
 
-    async fn rebuild(&self) -> Result<(), String> {
+    async fn rebuild(&self) -> Result<(), FetchError> {
         let rebuilt = self.rebuild_from_any_source().await;
         self.sink.drop_replacement().await;
         rebuilt
     }
 
-    async fn rebuild_from_any_source(&self) -> Result<(), String> {
-        let replacement = self.sink.replace_store().await.map_err(error_text)?;
+    async fn rebuild_from_any_source(&self) -> Result<(), FetchError> {
+        let replacement = self.sink.replace_store().await?;
         let Err(error) = replacement.finish("rebuilt from the log".to_owned()).await else {
             return Ok(());
         };
-        let mut causes = vec![error_text(error)];
+        let mut causes = vec![error.to_string()];
         for region in self.peers.reachable() {
             match self.copy_from(&region).await {
                 Ok(()) => return Ok(()),
@@ -129,35 +126,32 @@ impl Scrubber {
             }
         }
         if self.peers.count() != Some(0) {
-            return Err(format!("no other region has supplied the store: {}", causes.join("; ")));
+            let text = format!("no other region has supplied the store: {}", causes.join("; "));
+            return Err(FetchError::NoSource(text));
         }
-        let replacement = self.sink.replace_store().await.map_err(error_text)?;
-        replacement.salvage().await.map_err(error_text)?;
-        replacement.finish("rebuilt from its readable rows".to_owned()).await.map_err(error_text)
+        let replacement = self.sink.replace_store().await?;
+        replacement.salvage().await?;
+        Ok(replacement.finish("rebuilt from its readable rows".to_owned()).await?)
     }
 
-    async fn copy_from(&self, region: &RegionName) -> Result<(), String> {
+    async fn copy_from(&self, region: &RegionName) -> Result<(), FetchError> {
         let (scope, mut copy) = (self.sink.scope(), None);
-        let replacement = self.sink.replace_store().await.map_err(error_text)?;
+        let replacement = self.sink.replace_store().await?;
         let at = loop {
             let is_first = copy.is_none();
-            let request = protocol::encode_request(&RowsRequest { scope: scope.clone(), copy });
-            let page = self.peers.regions.call(scope, region, ROWS, request, COPY_TIMEOUT).await;
-            let (head, _, rows) =
-                protocol::decode_page(protocol::decode_response(&page.map_err(error_text)?)?.1)?;
-            replacement.stage(rows, is_first).await.map_err(error_text)?;
+            let request = RowsRequest { scope: scope.clone(), copy };
+            let (_, page) =
+                self.peers.regions.request(scope, region, ROWS, request, COPY_TIMEOUT).await?;
+            let (head, _, rows) = protocol::decode_page(page)?;
+            replacement.stage(rows, is_first).await?;
             match head.next {
                 Some(cursor) => copy = Some((head.copy, cursor)),
                 None => break head.at,
             }
         };
-        replacement.install_staged(at).await.map_err(error_text)?;
+        replacement.install_staged(at).await?;
         let mut view = self.sink.watch();
         drop(timeout(COPY_TIMEOUT, view.wait_for(|view| view.end.seq >= at.seq)).await);
-        replacement.finish(format!("copied from {region}")).await.map_err(error_text)
+        Ok(replacement.finish(format!("copied from {region}")).await?)
     }
-}
-
-fn error_text(error: impl ToString) -> String {
-    error.to_string()
 }

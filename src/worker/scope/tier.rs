@@ -1,6 +1,7 @@
 //! The interface between a scope and its tier: the rows to write while this worker holds the lease, and the handling of
 //! input while it does not.
 
+use crate::replication::forks::ForkReviewError;
 use crate::scope::ScopeContext;
 use crate::scope::refill::Refill;
 use crate::storage::event_log::LoggedEvent;
@@ -23,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 pub enum TierError {
     #[error(transparent)]
     Sink(#[from] SinkError),
+    #[error(transparent)]
+    Forks(#[from] ForkReviewError),
     /// The tier's input is unreadable or contradicts the stored data.
     #[error(transparent)]
     Data(Box<dyn Error + Send + Sync>),
@@ -135,7 +138,7 @@ pub trait ForkMerger<F>: Send {
         parts: &ScopeContext,
         others: Vec<RegionName>,
         reviewed_digest: Hash,
-    ) -> BoxFuture<'static, Result<F, String>>;
+    ) -> BoxFuture<'static, Result<F, TierError>>;
 
     /// Merges the fork data that the chain lacks. The next [`TierWriter::drain`] returns the resulting rows.
     async fn merge_fork(&mut self, forked: &F) -> Result<ForkMergeResult, TierError>;

@@ -7,6 +7,7 @@ mod enhanced;
 #[cfg(test)]
 mod tests;
 
+use crate::lock;
 use crate::replication::peers::Regions;
 use crate::replication::protocol::COMPARE_ROWS;
 use crate::replication::server::{CallHandler, DataService};
@@ -30,7 +31,7 @@ use enhanced::EnhancedAlerting;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -63,7 +64,7 @@ pub trait Validator: Send + Sync + 'static {
     async fn wait_for_damage(&self);
 
     /// Responds to another region's [`PeerRegions::compare`].
-    async fn handle_comparison(&self, request: &[u8]) -> Result<Bytes, String>;
+    async fn handle_comparison(&self, request: &[u8]) -> Result<Bytes, ServiceError>;
 
     /// Adds tier-specific fields to a report.
     async fn extend_report(&self, report: &mut ScopeReport);
@@ -182,7 +183,7 @@ impl CheckResults {
     }
 
     fn state(&self) -> MutexGuard<'_, Results> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 
@@ -375,6 +376,6 @@ impl CallHandler for RowComparisons {
         let (scope, request): (ScopeId, Vec<u8>) = decode(body)?;
         port.authorize(from, &scope)?;
         let validator = self.0.get(&scope).ok_or_else(|| format!("{scope} has no rows"))?;
-        Ok(validator.handle_comparison(&request).await?)
+        validator.handle_comparison(&request).await
     }
 }

@@ -1,20 +1,35 @@
 //! The bincode encoding of messages between workers, and of the proofs in a record.
 
 use bytes::Bytes;
+use cryptorun_platform::net::ServiceError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    #[error("{0} bytes too many")]
+    TrailingBytes(usize),
+    #[error("{0}")]
+    Malformed(String),
+}
+
+impl From<DecodeError> for ServiceError {
+    fn from(error: DecodeError) -> Self {
+        Self(error.to_string())
+    }
+}
 
 pub fn encode(message: &impl Serialize) -> Bytes {
     // Serializing these message types cannot fail.
     bincode::serde::encode_to_vec(message, bincode::config::standard()).unwrap_or_default().into()
 }
 
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let config = bincode::config::standard().with_limit::<BYTES_MAX>();
     match bincode::serde::decode_from_slice(bytes, config) {
         Ok((message, read)) if read == bytes.len() => Ok(message),
-        Ok((_, read)) => Err(format!("{} bytes too many", bytes.len() - read)),
-        Err(error) => Err(error.to_string()),
+        Ok((_, read)) => Err(DecodeError::TrailingBytes(bytes.len() - read)),
+        Err(error) => Err(DecodeError::Malformed(error.to_string())),
     }
 }
 

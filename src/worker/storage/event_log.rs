@@ -194,14 +194,6 @@ impl EventLog {
         }
         recovered.skip_deleted(log.first_segment());
         *lock(&summary) = recovered;
-        let status = Status {
-            disk: DiskState::Ok,
-            syncs: 0,
-            synced_at: None,
-            sync_pending_since: None,
-            level: FillLevel::Ok,
-            skipped_bytes: BTreeMap::new(),
-        };
         let inner = Inner {
             clock,
             disk,
@@ -211,7 +203,7 @@ impl EventLog {
             summary,
             segment_starts: Mutex::new(starts),
             stores_provenance: AtomicBool::new(false),
-            status: Mutex::new(status),
+            status: Mutex::default(),
             events_appended: Notify::new(),
             space_freed: Notify::new(),
             findings,
@@ -343,18 +335,13 @@ impl EventLog {
         }
         let begun = self.inner.record_sync_start();
         let body = begun.0.to_le_bytes();
-        match log.append_durable(codec::DISK_PROBE, &body).await {
-            Ok(_) => {
-                self.inner.record_sync_success(begun);
-                Ok(())
-            }
-            Err(error) => {
-                let full = is_full(&error);
-                let state = if full { DiskState::Full } else { DiskState::Failed };
-                self.inner.set_disk_state(state, Some(&error));
-                Err(EventLogError::Failed(error))
-            }
+        if let Err(error) = log.append_durable(codec::DISK_PROBE, &body).await {
+            let state = if is_full(&error) { DiskState::Full } else { DiskState::Failed };
+            self.inner.set_disk_state(state, Some(&error));
+            return Err(EventLogError::Failed(error));
         }
+        self.inner.record_sync_success(begun);
+        Ok(())
     }
 
     /// Returns the consumer with this name, at its stored position. A new consumer starts at the oldest event, and from
@@ -556,11 +543,8 @@ pub(crate) fn decode_any(bytes: &[u8]) {
     if let Ok(Some(event)) = codec::read_event(*kind, codec::VERSION, body) {
         let mut again = Vec::new();
         codec::write_event(&event, *kind, &mut again);
-        assert_eq!(
-            (codec::kind_of(&event, true), again.as_slice()),
-            (Some(*kind), body),
-            "{event:?}"
-        );
+        let found = (codec::kind_of(&event, true), again.as_slice());
+        assert_eq!(found, (Some(*kind), body), "{event:?}");
     }
     if let Ok((consumer, position)) = codec::read_acknowledged(body) {
         let mut again = Vec::new();

@@ -53,6 +53,7 @@ fn is_isolated(disk: &dyn Disk, region: &RegionName, scope: &ScopeId) -> io::Res
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::app::assembly::testkit::instant_writer;
     use crate::storage::event_log::EventLogSettings;
     use crate::storage::fenced_log::record::BatchKind;
     use crate::tiers::warm::batch::tests::batch;
@@ -62,22 +63,16 @@ mod tests {
     use cryptorun_core::types::token::Token;
     use cryptorun_platform::clock::ManualClock;
     use cryptorun_platform::disk::SimDisk;
-    use cryptorun_platform::segments::{Owner, WriterMode};
-    use cryptorun_platform::spawn::TokioSpawn;
+    use cryptorun_platform::segments::Owner;
     use std::sync::Arc;
-    use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
     async fn removed_scope_keeps_its_consumer_only_if_writing_in_isolation() {
         let disk = SimDisk::new();
-        let driver = || WriterMode::Task {
-            spawn: Arc::new(TokioSpawn),
-            sync_delay: Arc::new(|| Duration::ZERO),
-        };
         let (clock, region) = (Arc::new(ManualClock::new(WallTime(0))), RegionName::from("eu"));
         let settings = EventLogSettings::new("queue", Owner([7; 16]));
-        let log =
-            EventLog::open(clock, Arc::new(disk.clone()), settings, Arc::new(driver)).unwrap();
+        let log = EventLog::open(clock, Arc::new(disk.clone()), settings, Arc::new(instant_writer))
+            .unwrap();
         for name in ["warm/apart", "warm/ended", "warm/global", "warm/old"] {
             log.consumer(name).unwrap();
         }
@@ -97,9 +92,6 @@ mod tests {
             }
         }
         remove_unconfigured_consumers(&log, &disk, &region, |name| name == "warm/global").unwrap();
-        assert_eq!(
-            log.backlog_bytes().into_keys().collect::<Vec<_>>(),
-            ["warm/apart", "warm/global"]
-        );
+        assert!(log.backlog_bytes().into_keys().eq(["warm/apart", "warm/global"]));
     }
 }

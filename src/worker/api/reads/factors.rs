@@ -2,7 +2,10 @@
 //!
 //! The first request starts a task that recomputes them after every change. The task ends when requests stop.
 
-use super::{ErrorResponse, Scopes, WorkerApi, encoder, parse_query, problem, query, with_origin};
+use super::{
+    ApiCall, ApiResult, ErrorResponse, Params, Scopes, WorkerApi, encoder, problem, query,
+    with_origin,
+};
 use crate::lock;
 use crate::query::QueryError;
 use crate::query::candles::CandleReader;
@@ -10,8 +13,6 @@ use crate::query::factors::{self, Factors};
 use crate::query::history::TableSnapshot;
 use crate::query::timelines::QualitySummary;
 use crate::tiers::cold::last_replicated_seq;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, Query, State};
 use axum::response::Response;
 use cryptorun_archive::export::{ExportCell, ExportFormat, ExportRow};
 use cryptorun_archive::factors::WINDOW_HOURS;
@@ -21,7 +22,6 @@ use cryptorun_archive::scan::Selection;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::symbol::Symbol;
-use cryptorun_platform::net::Peer;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -68,7 +68,7 @@ struct Snapshot {
     rows: Vec<Factors>,
 }
 
-type SnapshotResult = Option<Result<Arc<Snapshot>, String>>;
+type SnapshotResult = Option<Result<Arc<Snapshot>, Arc<QueryError>>>;
 /// Identifies a task: its scope, and whether it also reads the cold tables.
 type TaskKey = (ScopeId, bool);
 
@@ -77,27 +77,20 @@ type TaskKey = (ScopeId, bool);
 pub(super) struct FactorTasks(Mutex<BTreeMap<TaskKey, (Instant, watch::Receiver<SnapshotResult>)>>);
 
 pub(in crate::api) async fn factors(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    query: Result<Query<FactorsQuery>, QueryRejection>,
-) -> Result<Response, ErrorResponse> {
-    let q = parse_query(query)?;
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<FactorsQuery>,
+) -> ApiResult<Response> {
     api.scope_for_rows(&peer, None, q.group.as_deref())?;
     let scopes = api.scopes(&peer, q.group.as_deref(), true)?;
     let selection = query::sources(q.venues.as_deref(), q.symbols.as_deref())?;
     let sort = q.sort.as_deref().map(factor_named).transpose()?;
-    let snapshot = api
-        .latest_factors(scopes.clone())
-        .await
-        .map_err(|reason| problem(503, "unreadable", &reason))?;
+    let snapshot = api.latest_factors(scopes.clone()).await;
+    let snapshot = snapshot.map_err(|error| problem(503, "unreadable", error))?;
     if selection != Selection::everything() {
         query::ensure_known(&selection, api.known_sources(&peer, snapshot.history.as_ref()))?;
-        query::ensure_known(
-            &selection,
-            api.known_sources(&peer, None)
-                .chain(snapshot.reader.live.iter().map(|it| it.source.to_string())),
-        )
-        .map_err(|_| not_live_error(&selection))?;
+        let live = snapshot.reader.live.iter().map(|it| it.source.to_string());
+        query::ensure_known(&selection, api.known_sources(&peer, None).chain(live))
+            .map_err(|_| not_live_error(&selection))?;
     }
     let now = api.session.reader_time();
     let is_selected = |it: &&Factors| {
@@ -123,12 +116,10 @@ pub(in crate::api) async fn factors(
     let mut summary = snapshot.reader.summary(&selection.during(window));
     summary.proven_to = summary.proven_to.into_iter().chain(oldest).min();
     let worst = rows.iter().max_by_key(|it| it.quality);
+    let unproven = worst.filter(|it| it.quality > Some(Quality::Proven));
     let origin = DataOrigin {
         quality: worst.map_or(Some(Quality::Unknown), |it| it.quality),
-        reason: worst
-            .filter(|it| it.quality > Some(Quality::Proven))
-            .map(|it| it.reason.clone())
-            .unwrap_or_default(),
+        reason: unproven.map(|it| it.reason.clone()).unwrap_or_default(),
         position: snapshot.origin.position,
         tables: snapshot.origin.tables.clone(),
         ..api.origin(&scopes, None, summary)
@@ -140,50 +131,41 @@ pub(in crate::api) async fn factors(
 }
 
 fn not_live_error(selection: &Selection) -> ErrorResponse {
-    let names: Vec<&str> = selection
-        .venues
-        .iter()
-        .map(String::as_str)
-        .chain(selection.symbols.iter().map(Symbol::as_str))
-        .collect();
+    let venues = selection.venues.iter().map(String::as_str);
+    let names: Vec<&str> = venues.chain(selection.symbols.iter().map(Symbol::as_str)).collect();
     let text = format!(
         "factors need live trades, and some of {} are only in the history tables; read their candles instead",
         names.join(", ")
     );
-    problem(400, "unknown_symbol", &text)
+    problem(400, "unknown_symbol", text)
 }
 
 fn factor_named(name: &str) -> Result<fn(&FactorRow) -> ExportCell<'_>, ErrorResponse> {
-    let factors = || {
-        FactorRow::COLUMNS
-            .iter()
-            .filter(|(_, cell)| matches!(cell(&FactorRow::default()), ExportCell::Float(_)))
-    };
+    let example = FactorRow::default();
+    let columns = || FactorRow::COLUMNS.iter();
+    let factors = || columns().filter(|(_, cell)| matches!(cell(&example), ExportCell::Float(_)));
     factors().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1).ok_or_else(|| {
         let known: Vec<&str> = factors().map(|it| it.0).collect();
-        problem(400, "unknown_factor", &format!("sort must be one of {}", known.join(", ")))
+        problem(400, "unknown_factor", format!("sort must be one of {}", known.join(", ")))
     })
 }
 
 impl WorkerApi {
-    async fn latest_factors(&self, scopes: Scopes) -> Result<Arc<Snapshot>, String> {
+    async fn latest_factors(&self, scopes: Scopes) -> Result<Arc<Snapshot>, Arc<QueryError>> {
         let key = (scopes.main.sink.scope().clone(), scopes.cold.is_some());
         let mut computed = {
             let mut tasks = lock(&self.reads.factors.0);
-            let (requested_at, computed) =
-                tasks.entry(key.clone()).or_insert_with(|| {
-                    let (sender, computed) = watch::channel(None);
-                    drop(self.platform.spawn.spawn(
-                        "factors",
-                        Box::pin(self.clone().run_factor_task(key, scopes, sender)),
-                    ));
-                    (Instant::now(), computed)
-                });
+            let (requested_at, computed) = tasks.entry(key.clone()).or_insert_with(|| {
+                let (sender, computed) = watch::channel(None);
+                let task = self.clone().run_factor_task(key, scopes, sender);
+                drop(self.platform.spawn.spawn("factors", Box::pin(task)));
+                (Instant::now(), computed)
+            });
             *requested_at = Instant::now();
             computed.clone()
         };
         let computed = computed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
-        computed.unwrap_or_else(|| Err(QueryError::Stopped.to_string()))
+        computed.unwrap_or_else(|| Err(Arc::new(QueryError::Stopped)))
     }
 
     async fn run_factor_task(
@@ -203,18 +185,14 @@ impl WorkerApi {
             if done != Some(before) {
                 let snapshot = self.compute_factors(&scopes).await;
                 done = snapshot.is_ok().then_some(before);
-                computed
-                    .send_replace(Some(snapshot.map(Arc::new).map_err(|error| error.to_string())));
+                computed.send_replace(Some(snapshot.map(Arc::new).map_err(Arc::new)));
                 sleep(begun.elapsed() * PAUSE_FACTOR).await;
             }
             if !matches!(timeout(POLL_INTERVAL, changes.changed()).await, Ok(Ok(())) | Err(_)) {
                 return;
             }
             let mut tasks = lock(&self.reads.factors.0);
-            if tasks
-                .get(&key)
-                .is_none_or(|(requested_at, _)| requested_at.elapsed() > TASK_IDLE_TIMEOUT)
-            {
+            if tasks.get(&key).is_none_or(|(used_at, _)| used_at.elapsed() > TASK_IDLE_TIMEOUT) {
                 tasks.remove(&key);
                 return;
             }

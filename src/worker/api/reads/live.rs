@@ -7,15 +7,12 @@ mod candles;
 mod cursor;
 mod trades;
 
-use super::{ErrorResponse, WorkerApi, parse_query, problem, query};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, Query, State};
+use super::{ApiCall, ApiResult, Params, problem, query};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use candles::CandleWatch;
-use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_platform::net::Peer;
+use cryptorun_core::model::scope::Tier;
 use cursor::{CursorAdvance, RecordCursor, StreamCursor, TradeMark};
 use futures_util::stream::{self, StreamExt};
 use serde::Deserialize;
@@ -40,33 +37,24 @@ pub struct StreamQuery {
 type Step = (Option<Event>, Option<CursorAdvance>);
 
 pub(in crate::api) async fn stream(
-    State(api): State<WorkerApi>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    ApiCall { api, peer }: ApiCall,
     headers: HeaderMap,
-    query: Result<Query<StreamQuery>, QueryRejection>,
-) -> Result<Response, ErrorResponse> {
-    let q = parse_query(query)?;
-    let (selection, interval) = (
-        query::sources(q.venues.as_deref(), q.symbols.as_deref())?,
-        query::interval(q.interval.as_deref())?,
-    );
+    Params(q): Params<StreamQuery>,
+) -> ApiResult<Response> {
+    let selection = query::sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let interval = query::interval(q.interval.as_deref())?;
     let wanted: BTreeSet<&str> =
         query::list(q.events.as_deref().or(Some("trades,candles"))).collect();
     if wanted.is_empty() || wanted.iter().any(|it| !["trades", "candles"].contains(it)) {
         return Err(problem(400, "malformed_query", "events must be trades, candles or both"));
     }
     let after = headers.get("last-event-id").and_then(|id| id.to_str().ok()).or(q.after.as_deref());
+    let after = after.map(str::trim).filter(|id| !id.is_empty()).map(str::parse::<StreamCursor>);
     let after = after
-        .map(str::trim)
-        .filter(|id| !id.is_empty())
-        .map(str::parse::<StreamCursor>)
-        .transpose();
-    let after = after
+        .transpose()
         .map_err(|()| problem(400, "malformed_query", "the event id is not one of this route"))?;
-    let mut cursor = after.unwrap_or(StreamCursor {
-        record: None,
-        trade: TradeMark::at_time(api.session.reader_time()),
-    });
+    let trade = TradeMark::at_time(api.session.reader_time());
+    let mut cursor = after.unwrap_or(StreamCursor { record: None, trade });
     let mut parts = Vec::new();
     if wanted.contains("candles") {
         let end = api.scope_for_rows(&peer, None, q.group.as_deref())?.sink.view().end;
@@ -76,7 +64,7 @@ pub(in crate::api) async fn stream(
         parts.push(stream::unfold(watch, CandleWatch::step).boxed());
     }
     if wanted.contains("trades") {
-        api.access.check_read(&peer.id, Some(&ScopeId::new(Tier::Hot, "global")))?;
+        api.check_tier(&peer, Tier::Hot)?;
         let watch = TradeWatch::new(&api, &peer, &selection, after.map(|it| it.trade));
         parts.push(stream::unfold(watch, TradeWatch::step).boxed());
     }

@@ -1,6 +1,6 @@
 //! Parsing and validation of the read API's query parameters.
 
-use super::{ErrorResponse, problem};
+use super::{ApiResult, ErrorResponse, problem};
 use cryptorun_archive::export::ExportFormat;
 use cryptorun_archive::import::source::VenueName;
 use cryptorun_archive::intervals::Interval;
@@ -29,7 +29,7 @@ pub struct RowsQuery {
 }
 
 impl RowsQuery {
-    pub(super) fn selection(&self, now: WallTime) -> Result<Selection, ErrorResponse> {
+    pub(super) fn selection(&self, now: WallTime) -> ApiResult<Selection> {
         let micros = |text: &Option<String>| {
             Ok::<_, ErrorResponse>(time(text.as_deref(), now)?.map(|at| at.0.saturating_mul(1000)))
         };
@@ -42,18 +42,13 @@ impl RowsQuery {
 }
 
 /// Parses comma-separated lists of venues and symbols. An absent list selects all.
-pub(super) fn sources(
-    venues: Option<&str>,
-    symbols: Option<&str>,
-) -> Result<Selection, ErrorResponse> {
-    let venue = |name| {
-        VenueName::parse_in_query(name)
-            .map(|it| it.to_string())
-            .map_err(|reason| problem(400, "unknown_venue", &reason))
+pub(super) fn sources(venues: Option<&str>, symbols: Option<&str>) -> ApiResult<Selection> {
+    let venue = |name| match VenueName::parse_in_query(name) {
+        Ok(venue) => Ok(venue.to_string()),
+        Err(error) => Err(problem(400, "unknown_venue", error)),
     };
     let symbol = |name: &str| {
-        name.parse::<Symbol>()
-            .map_err(|reason| problem(400, "malformed_symbol", &reason.to_string()))
+        name.parse::<Symbol>().map_err(|error| problem(400, "malformed_symbol", error))
     };
     Ok(Selection {
         venues: list(venues).map(venue).collect::<Result<_, _>>()?,
@@ -66,43 +61,33 @@ pub(super) fn list(text: Option<&str>) -> impl Iterator<Item = &str> {
     text.unwrap_or_default().split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
-pub(super) fn interval(text: Option<&str>) -> Result<Interval, ErrorResponse> {
+pub(super) fn interval(text: Option<&str>) -> ApiResult<Interval> {
     text.map_or(Ok(Interval::Minute), str::parse)
-        .map_err(|reason| problem(400, "unknown_interval", &reason))
+        .map_err(|reason| problem(400, "unknown_interval", reason))
 }
 
-pub(super) fn time(text: Option<&str>, now: WallTime) -> Result<Option<WallTime>, ErrorResponse> {
-    text.map(|text| parse_past_time(text, now))
-        .transpose()
-        .map_err(|reason| problem(400, "malformed_time", &reason))
+pub(super) fn time(text: Option<&str>, now: WallTime) -> ApiResult<Option<WallTime>> {
+    let time = text.map(|text| parse_past_time(text, now)).transpose();
+    time.map_err(|reason| problem(400, "malformed_time", reason))
 }
 
 /// Rejects an unknown venue or symbol, because an empty response would look like a quiet market.
 pub(super) fn ensure_known(
     selection: &Selection,
     sources: impl Iterator<Item = String>,
-) -> Result<(), ErrorResponse> {
+) -> ApiResult<()> {
     const NAMED_MAX: usize = 20;
     let sources: Vec<String> = sources.collect();
     let (venues, symbols): (BTreeSet<&str>, BTreeSet<&str>) =
         sources.iter().filter_map(|it| it.split_once(':')).unzip();
     let venue = selection.venues.iter().map(String::as_str).find(|it| !venues.contains(it));
     let symbol = selection.symbols.iter().map(Symbol::as_str).find(|it| !symbols.contains(it));
-    let Some((kind, name, known)) = venue
-        .map(|it| ("unknown_venue", it, venues))
-        .or(symbol.map(|it| ("unknown_symbol", it, symbols)))
-    else {
-        return Ok(());
+    let (kind, name, known) = match (venue, symbol) {
+        (Some(venue), _) => ("unknown_venue", venue, venues),
+        (None, Some(symbol)) => ("unknown_symbol", symbol, symbols),
+        (None, None) => return Ok(()),
     };
-    let named: Vec<&str> = known
-        .iter()
-        .copied()
-        .take(NAMED_MAX)
-        .chain((known.len() > NAMED_MAX).then_some("…"))
-        .collect();
-    Err(problem(
-        400,
-        kind,
-        &format!("there is no data of {name} here; there is: {}", named.join(", ")),
-    ))
+    let more = (known.len() > NAMED_MAX).then_some("…");
+    let named = known.into_iter().take(NAMED_MAX).chain(more).collect::<Vec<_>>().join(", ");
+    Err(problem(400, kind, format!("there is no data of {name} here; there is: {named}")))
 }

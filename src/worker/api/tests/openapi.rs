@@ -2,6 +2,7 @@
 //!
 //! After a change: `CRYPTORUN_WRITE_OPENAPI=1 cargo test -p cryptorun-worker openapi`.
 
+use crate::api::routes::Route;
 use crate::api::{OPENAPI, routes};
 use cryptorun_archive::responses::{
     DataCandles, DataFactors, DataTrades, ImportProgress, ImportStatus,
@@ -141,22 +142,17 @@ fn document() -> Value {
     let (mut schemas, mut paths, mut table) = (Schemas::new(), json!({}), routes::table());
     let problem = schema::<Problem>(&mut schemas);
     for (method, path, parameters, content, summary) in ROUTES {
-        let route = table
-            .extract_if(.., |it| {
-                it.path == *path && it.method.as_str().eq_ignore_ascii_case(method)
-            })
-            .next();
+        let is_described =
+            |it: &mut Route| it.path == *path && it.method.as_str().eq_ignore_ascii_case(method);
+        let route = table.extract_if(.., is_described).next();
         assert_eq!(route.is_some(), path.starts_with("/v1/"), "{method} {path}");
-        let needs = route.map_or(
-            "Needs no role, and is also served on the health port.".to_owned(),
-            |it| {
-                format!(
-                    "Needs the role {}{}.",
-                    it.role,
-                    it.tier.map(|tier| format!(" for the {tier} tier")).unwrap_or_default()
-                )
-            },
-        );
+        let needs = match route {
+            Some(Route { role, tier: Some(tier), .. }) => {
+                format!("Needs the role {role} for the {tier} tier.")
+            }
+            Some(Route { role, .. }) => format!("Needs the role {role}."),
+            None => "Needs no role, and is also served on the health port.".to_owned(),
+        };
         paths[*path][*method] = json!({
             "operationId": format!("{method}{}", path.replace("/v1", "").replace(['/', '.'], "_")),
             "summary": summary,
@@ -168,11 +164,8 @@ fn document() -> Value {
             },
         });
     }
-    assert_eq!(
-        table.iter().map(|it| it.path).collect::<Vec<_>>(),
-        [""; 0],
-        "routes without a description"
-    );
+    let undescribed: Vec<_> = table.iter().map(|it| it.path).collect();
+    assert_eq!(undescribed, [""; 0], "routes without a description");
     let batch = json!({ "description": "the batch format in formats.md", "content": { "application/octet-stream": {} } });
     paths["/v1/cold/import"]["post"]["requestBody"] = batch;
     json!({
@@ -197,14 +190,9 @@ fn the_served_document_describes_every_route() {
     }
     let generated = serde_json::to_string_pretty(&document).unwrap() + "\n";
     if std::env::var_os("CRYPTORUN_WRITE_OPENAPI").is_some() {
-        std::fs::write(
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi-worker.json"),
-            &generated,
-        )
-        .unwrap();
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi-worker.json");
+        std::fs::write(path, &generated).unwrap();
     }
-    assert!(
-        serde_json::from_str::<Value>(OPENAPI).unwrap() == document,
-        "docs/openapi-worker.json is out of date"
-    );
+    let served: Value = serde_json::from_str(OPENAPI).unwrap();
+    assert!(served == document, "docs/openapi-worker.json is out of date");
 }

@@ -7,7 +7,7 @@ use crate::ingest::model::Trade;
 use crate::tiers::cold::import::{ImportBatch, ImportJob};
 use crate::tiers::cold::writer;
 use cryptorun_archive::import::batch::import_id;
-use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades};
+use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades, FactorRow};
 use cryptorun_archive::version::ImportNote;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
@@ -38,6 +38,17 @@ pub(super) async fn candles(lab: &TestWorkers, interval: &str, minutes: u64) -> 
     found
 }
 
+async fn factors(lab: &TestWorkers) -> FactorRow {
+    get::<DataFactors>(lab, WEST, "/v1/data/factors").await.rows.remove(0)
+}
+
+/// Starts three workers that follow `BTC`, and runs them for `seconds` with trades of `pairs`.
+pub(super) async fn started(seconds: u64, pairs: &[&str]) -> TestWorkers {
+    let workers = TestWorkers::three_with_hourly_scrub([BTC; 3]);
+    workers.run(seconds, pairs).await;
+    workers
+}
+
 fn qualities(rows: &[DataCandle]) -> Vec<&str> {
     rows.iter().map(|row| row.quality.unwrap().as_str()).collect()
 }
@@ -58,38 +69,19 @@ async fn ages(lab: &TestWorkers) -> [u64; 6] {
 
 /// Imports trades with the ids below the first live one, or reverts that import, and waits for its candles.
 pub(super) async fn import(lab: &TestWorkers, number: u64, trades: Option<&[Trade]>) {
-    import_while_trading(lab, number, trades, &[BTC]).await;
-}
-
-async fn import_while_trading(
-    lab: &TestWorkers,
-    number: u64,
-    trades: Option<&[Trade]>,
-    pairs: &[&str],
-) {
-    run_import_job(lab, import_work(number, trades), 30, pairs).await;
+    run_import_job(lab, import_work(number, trades), 30, &[BTC]).await;
 }
 
 fn import_work(number: u64, trades: Option<&[Trade]>) -> ImportJob {
     let note =
         ImportNote { id: import_id(number << 24), by: "ana".to_owned(), ..ImportNote::default() };
-    match trades {
-        Some(trades) => {
-            let (venue, symbol) = ("kraken".parse().unwrap(), source(BTC).symbol);
-            let group = Group {
-                venue,
-                symbol,
-                covers: Vec::new(),
-                trades: trades.iter().map(writer::to_table_trade).collect(),
-            };
-            ImportJob::Batch(ImportBatch {
-                groups: vec![group],
-                note: Some(note),
-                ..ImportBatch::default()
-            })
-        }
-        None => ImportJob::Revert(ImportNote { reverts: true, ..note }),
-    }
+    let Some(trades) = trades else {
+        return ImportJob::Revert(ImportNote { reverts: true, ..note });
+    };
+    let (venue, symbol) = ("kraken".parse().unwrap(), source(BTC).symbol);
+    let trades = trades.iter().map(writer::to_table_trade).collect();
+    let groups = vec![Group { venue, symbol, covers: Vec::new(), trades }];
+    ImportJob::Batch(ImportBatch { groups, note: Some(note), ..ImportBatch::default() })
 }
 
 /// Submits a job to the table writer, runs the lab for `seconds`, and checks that the job succeeded.
@@ -115,8 +107,7 @@ pub(super) fn add_earlier_trades(
 
 #[tokio::test(start_paused = true)]
 async fn minute_cut_by_an_outage_is_incomplete_until_repaired() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(450, &[BTC]).await;
+    let lab = started(450, &[BTC]).await;
     lab.state().is_stream_silent = true;
     lab.run(200, &[BTC]).await;
     let minutes = candles(&lab, "1m", 1).await.rows;
@@ -133,32 +124,27 @@ async fn minute_cut_by_an_outage_is_incomplete_until_repaired() {
 
 #[tokio::test(start_paused = true)]
 async fn quiet_pair_is_fresh_only_while_the_venue_responds() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(150, &[BTC]).await;
+    let lab = started(150, &[BTC]).await;
     lab.run(200, &[]).await;
     assert!(ages(&lab).await.iter().all(|age| *age < 25));
-    let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    let row = factors(&lab).await;
     assert!(row.complete && row.status == "trading", "{row:?}");
 
     lab.state().is_venue_down = true;
     lab.run(200, &[BTC]).await;
     assert!(ages(&lab).await.iter().all(|age| (200..205).contains(age)), "{:?}", ages(&lab).await);
-    let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
-    assert_eq!(
-        (row.complete, row.quality, row.staleness.0 / 10_000),
-        (false, Some(Quality::Unknown), 20)
-    );
+    let row = factors(&lab).await;
+    assert_eq!((row.complete, row.quality), (false, Some(Quality::Unknown)));
+    assert_eq!(row.staleness.0 / 10_000, 20);
     let coverage: Vec<SourceCoverage> = get(&lab, WEST, "/v1/data/coverage").await;
     assert!(coverage.iter().all(|it| it.state == CoverageState::Unknown));
     let site = lab.site(WEST);
-    assert!(
-        [warm(), cold()]
-            .iter()
-            .all(|it| site.handle(it).staleness(&site.shared.session) >= Millis::secs(200))
-    );
+    for scope in [warm(), cold()] {
+        assert!(site.handle(&scope).staleness(&site.shared.session) >= Millis::secs(200));
+    }
     let (api, _folder) = api_of(site.shared);
     let limited = "/v1/warm/candles?symbol=BTC/USD&max_staleness_ms=90000";
-    assert_eq!(get_text(&api, id(Class::Person, "ana"), limited).await.0, 409);
+    assert_eq!(get_text(&api, user("ana"), limited).await.0, 409);
 
     // Deliver the missing trades without a watermark, so that their candles stay open.
     let repaired = lab.state().venue_trades[150..].to_vec();
@@ -184,43 +170,39 @@ async fn ids_skipped_by_the_venue_are_not_holes() {
 
 #[tokio::test(start_paused = true)]
 async fn withheld_candles_are_listed_and_excluded_from_factors() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(390, &[BTC]).await;
+    let lab = started(390, &[BTC]).await;
     lab.site(EAST).clock_offset_ms.store(30_000, Ordering::Relaxed);
     lab.run(400, &[BTC]).await;
     let found = candles(&lab, "5m", 5).await;
     assert_eq!((found.origin.reason.as_str(), found.origin.withheld.len()), ("withheld", 8));
-    assert!(
-        found.rows.iter().all(|row| !row.complete) && found.origin.staleness >= Millis::secs(400)
-    );
-    let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    assert!(found.rows.iter().all(|row| !row.complete));
+    assert!(found.origin.staleness >= Millis::secs(400));
+    let row = factors(&lab).await;
     let price =
         lab.state().venue_trades.iter().rfind(|it| it.at_us < row.as_of.0 * 1000).unwrap().price;
     assert_eq!((row.complete, row.price), (false, price as f64 / 10.0));
 
     lab.site(EAST).clock_offset_ms.store(0, Ordering::Relaxed);
     lab.run(250, &[BTC]).await;
-    assert_eq!(
-        qualities(&candles(&lab, "5m", 5).await.rows),
-        ["unknown", "proven", "proven", "provisional"]
-    );
+    let rows = candles(&lab, "5m", 5).await.rows;
+    assert_eq!(qualities(&rows), ["unknown", "proven", "proven", "provisional"]);
 }
 
 /// Restarts a worker a minute after its last proof, with a clock 30 s behind and no node responding.
-async fn restart_with_a_slow_clock(lab: &TestWorkers) {
-    lab.run(70, &[BTC]).await;
+async fn restart_with_a_slow_clock() -> TestWorkers {
+    let lab = started(70, &[BTC]).await;
     lab.state().is_stream_silent = true;
     lab.state().is_history_down = true;
     lab.run(60, &[BTC]).await;
     lab.state().without_control_plane.insert(WEST);
     lab.restart(WEST, BTC, |_| {}).await;
     lab.site(WEST).clock_offset_ms.store(-30_000, Ordering::Relaxed);
+    lab
 }
 
 #[tokio::test(start_paused = true)]
 async fn starting_worker_waits_for_cluster_time_before_reporting_ages() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    restart_with_a_slow_clock(&lab).await;
+    let lab = restart_with_a_slow_clock().await;
     lab.state().is_venue_down = true;
     let first_renewal = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -233,8 +215,7 @@ async fn starting_worker_waits_for_cluster_time_before_reporting_ages() {
 
 #[tokio::test(start_paused = true)]
 async fn ages_use_venue_time_until_a_node_responds() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    restart_with_a_slow_clock(&lab).await;
+    let lab = restart_with_a_slow_clock().await;
     lab.run(5, &[BTC]).await;
     let ages = ages(&lab).await;
     assert!(ages.iter().all(|age| (65..70).contains(age)), "{ages:?}");
@@ -242,29 +223,23 @@ async fn ages_use_venue_time_until_a_node_responds() {
 
 #[tokio::test(start_paused = true)]
 async fn new_holder_serves_its_backlog_immediately() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(100, &[BTC]).await;
+    let lab = started(100, &[BTC]).await;
     lab.kill(EAST);
     lab.run(100, &[BTC]).await;
     assert!(ages(&lab).await[0] >= 100);
     lab.grant(&warm(), WEST);
     lab.run(2, &[BTC]).await;
     assert!(ages(&lab).await[0] <= 3);
-    assert_eq!(
-        qualities(&candles(&lab, "1m", 1).await.rows[1..]),
-        ["proven", "proven", "provisional"]
-    );
+    let rows = candles(&lab, "1m", 1).await.rows;
+    assert_eq!(qualities(&rows[1..]), ["proven", "proven", "provisional"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn import_completes_the_first_live_minute_until_reverted() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(30, &[]).await;
+    let lab = started(30, &[]).await;
     lab.run(60, &[BTC]).await;
-    let trades = add_earlier_trades(
-        &lab,
-        (1..=100).map(|id| (id, (START_MS + 30_000 - (101 - id) * 7_000) * 1000)),
-    );
+    let marks = (1..=100).map(|id| (id, (START_MS + 30_000 - (101 - id) * 7_000) * 1000));
+    let trades = add_earlier_trades(&lab, marks);
     import(&lab, 1, Some(&trades)).await;
     lab.run(210, &[BTC]).await;
     let seam = |rows: Vec<DataCandle>| {
@@ -287,7 +262,8 @@ async fn candle_spanning_an_import_is_complete_if_ids_are_contiguous() {
         lab.run(20, &[BTC]).await;
         lab.run(wait, &[]).await;
         let marks = (1..=100).map(|id| (id, (START_MS + 90_000 - (101 - id) * 7_000) * 1000));
-        import_while_trading(&lab, 1, Some(&add_earlier_trades(&lab, marks)[..last_id]), &[]).await;
+        let job = import_work(1, Some(&add_earlier_trades(&lab, marks)[..last_id]));
+        run_import_job(&lab, job, 30, &[]).await;
         lab.run(260 - wait, &["ETH/USD"]).await;
         let path = "/v1/data/candles?symbol=BTC/USD&interval=5m&since=30d&at=1s";
         let rows = get::<DataCandles>(&lab, WEST, path).await.rows;
@@ -298,26 +274,18 @@ async fn candle_spanning_an_import_is_complete_if_ids_are_contiguous() {
 
 #[tokio::test(start_paused = true)]
 async fn history_gap_nulls_factors_and_leaves_adjacent_candles_incomplete() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(30, &[]).await;
+    let lab = started(30, &[]).await;
     lab.run(100, &[BTC]).await;
-    let trades = add_earlier_trades(
-        &lab,
-        (1..=100).map(|id| (id, START_MS * 1000 - (101 - id) * 3 * HOUR_US)),
-    );
-    let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    let marks = (1..=100).map(|id| (id, START_MS * 1000 - (101 - id) * 3 * HOUR_US));
+    let trades = add_earlier_trades(&lab, marks);
     import(&lab, 1, Some(&trades[..80])).await;
-    let row = factors().await;
+    let row = factors(&lab).await;
     assert_eq!([row.return_1h, row.return_24h, row.rsi, row.vwap], [None; 4]);
-    assert!(
-        row.return_7d.is_some()
-            && !row.complete
-            && row.reason.starts_with("not recorded: return_1h"),
-        "{row:?}"
-    );
+    assert!(row.return_7d.is_some() && !row.complete, "{row:?}");
+    assert!(row.reason.starts_with("not recorded: return_1h"), "{row:?}");
 
     import(&lab, 2, Some(&trades[80..])).await;
-    let row = factors().await;
+    let row = factors(&lab).await;
     assert_eq!((row.complete, row.return_24h), (true, Some(row.price / 909.3 - 1.0)), "{row:?}");
     let incomplete = async || {
         candles(&lab, "1h", 60).await.rows.iter().filter(|it| it.closed && !it.complete).count()
@@ -339,26 +307,24 @@ async fn history_gap_nulls_factors_and_leaves_adjacent_candles_incomplete() {
 
 #[tokio::test(start_paused = true)]
 async fn factors_are_null_until_imported_candles_are_built() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(30, &[]).await;
+    let lab = started(30, &[]).await;
     lab.run(100, &[BTC]).await;
     // Trades at every second midnight make more days stale than one step can rebuild.
     let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
     let at_us = |id: u64| midnight - (101 - id).min(55) * 48 * HOUR_US + id;
     let trades = add_earlier_trades(&lab, (1..=100).map(|id| (id, at_us(id))));
-    let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
     // The importing client requests one rebuild step and then stalls.
     let (reply_tx, _reply_rx) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().copier.imports.add(import_work(1, Some(&trades)), reply_tx).unwrap();
     run_import_job(&lab, ImportJob::Rebuild, 3, &[BTC]).await;
     let built = candles_since_2020(&lab).await;
     assert!(built < 55, "{built}");
-    let row = factors().await;
+    let row = factors(&lab).await;
     assert_eq!([row.return_1h, row.return_24h], [None; 2], "{row:?}");
 
     lab.run(60, &[BTC]).await;
     assert_eq!(candles_since_2020(&lab).await, 55);
-    let row = factors().await;
+    let row = factors(&lab).await;
     let error = row.return_1h.unwrap() - (row.price / 910.0 - 1.0);
     assert!(row.complete && error.abs() < 1e-12, "{row:?}");
 }
@@ -368,16 +334,19 @@ async fn candles_since_2020(lab: &TestWorkers) -> usize {
     get::<DataCandles>(lab, WEST, path).await.rows.len()
 }
 
-/// Reads the event stream for `seconds`, and returns each event's kind, data and id.
+/// A server-sent event's kind, data and id.
+type SentEvent = (String, serde_json::Value, String);
+
+/// Reads the event stream for `seconds`.
 async fn collect_events(
     lab: &TestWorkers,
     region: &str,
     after: &str,
     seconds: u64,
-) -> Vec<(String, serde_json::Value, String)> {
+) -> Vec<SentEvent> {
     let (api, _folder) = api_of(lab.site(region).shared);
     let path = format!("/v1/data/stream?interval=5m&after={after}");
-    let body = send(&api, id(Class::Person, "ana"), hyper::Method::GET, &path).await.into_body();
+    let body = send(&api, user("ana"), Method::GET, &path).await.into_body();
     let frames = body.into_data_stream().take_until(Box::pin(lab.run(seconds, &[BTC])));
     let text: String =
         frames.map(|it| String::from_utf8_lossy(&it.unwrap()).into_owned()).collect().await;
@@ -391,8 +360,7 @@ async fn collect_events(
 
 #[tokio::test(start_paused = true)]
 async fn stream_resumes_in_any_region_and_resends_revised_candles() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(320, &[BTC]).await;
+    let lab = started(320, &[BTC]).await;
     let mut events = collect_events(&lab, WEST, "", 200).await;
     // The remaining trades of the second interval arrive late, and no client is connected when the interval closes.
     lab.state().is_stream_silent = true;
@@ -400,54 +368,27 @@ async fn stream_resumes_in_any_region_and_resends_revised_candles() {
     events.extend(collect_events(&lab, WEST, &events.last().unwrap().2.clone(), 5).await);
     lab.state().is_stream_silent = false;
     events.extend(collect_events(&lab, WEST, &events.last().unwrap().2.clone(), 100).await);
-    let of = |events: &[(String, serde_json::Value, String)],
-              kind: &str,
-              field: &str|
-     -> Vec<u64> {
+    let of = |events: &[SentEvent], kind: &str, field: &str| -> Vec<u64> {
         events.iter().filter(|it| it.0 == kind).map(|it| it.1[field].as_u64().unwrap()).collect()
     };
     let mut ids = of(&events, "trade", "id");
     ids.sort_unstable();
-    assert!(
-        ids.iter().copied().eq(421..=lab.state().venue_trades.last().unwrap().id),
-        "each trade once: {ids:?}"
-    );
-    let second: Vec<_> = events
-        .iter()
-        .filter(|it| it.0 == "candle" && it.1["trades"] != 300 || it.1["complete"] == true)
-        .collect();
-    assert!(
-        second.first().is_some_and(|it| it.1["trades"] == 220 && it.1["complete"] == false),
-        "{second:?}"
-    );
-    assert!(
-        second.last().is_some_and(|it| it.1["trades"] == 300 && it.1["quality"] == "proven"),
-        "{second:?}"
-    );
+    let newest_id = || lab.state().venue_trades.last().unwrap().id;
+    assert!(ids.iter().copied().eq(421..=newest_id()), "each trade once: {ids:?}");
+    let is_of_second =
+        |it: &&SentEvent| it.0 == "candle" && it.1["trades"] != 300 || it.1["complete"] == true;
+    let second: Vec<_> = events.iter().filter(is_of_second).map(|it| &it.1).collect();
+    let (first, last) = (second[0], second[second.len() - 1]);
+    assert!(first["trades"] == 220 && first["complete"] == false, "{second:?}");
+    assert!(last["trades"] == 300 && last["quality"] == "proven", "{second:?}");
 
     lab.run(200, &[BTC]).await;
     let moved = collect_events(&lab, EAST, &events.last().unwrap().2, 5).await;
-    let repeated: IdSet = of(&moved, "trade", "id")
-        .into_iter()
-        .flat_map(|id| Vec::from(IdSet::span(id, id)))
-        .collect();
-    assert!(
-        repeated.contains_all(
-            IdSet::span(ids[ids.len() - 1], lab.state().venue_trades.last().unwrap().id)
-                .ranges()
-                .next()
-                .unwrap()
-        )
-    );
+    let repeated = of(&moved, "trade", "id");
+    assert!((ids[ids.len() - 1]..=newest_id()).all(|id| repeated.contains(&id)));
     assert_eq!(of(&moved, "candle", "trades"), [300]);
-    assert_eq!(
-        collect_events(&lab, EAST, "1-0-0-7-7", 2)
-            .await
-            .iter()
-            .filter(|it| it.0 == "reset")
-            .count(),
-        1
-    );
+    let unknown_cursor = collect_events(&lab, EAST, "1-0-0-7-7", 2).await;
+    assert_eq!(unknown_cursor.iter().filter(|it| it.0 == "reset").count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -460,11 +401,8 @@ async fn records_have_no_proofs_until_the_upgrade_is_finished() {
     assert!(candles(&lab, "1m", 1).await.rows[1].complete && ages(&lab).await[0] < 25);
     lab.state().cluster_version = None;
     lab.run(200, &[BTC]).await;
-    assert!(
-        proofs(warm()).is_some()
-            && proofs(cold()).is_some()
-            && ages(&lab).await.iter().all(|age| *age < 25)
-    );
+    assert!(proofs(warm()).is_some() && proofs(cold()).is_some());
+    assert!(ages(&lab).await.iter().all(|age| *age < 25));
 }
 
 #[tokio::test(start_paused = true)]
@@ -475,7 +413,7 @@ async fn watermark_never_counts_as_proof_of_completeness() {
     lab.state().is_stream_silent = true;
     lab.state().is_history_down = true;
     lab.run(60, &[BTC]).await;
-    let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    let row = factors(&lab).await;
     assert!(!row.complete && row.staleness >= Millis::secs(60), "{row:?}");
 
     lab.state().cluster_version = None;

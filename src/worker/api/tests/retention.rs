@@ -1,6 +1,6 @@
 //! Tests that expired data is removed in every region and is not reported as a hole.
 
-use super::quality::{add_earlier_trades, candles, get, import};
+use super::quality::{add_earlier_trades, candles, get, import, started};
 use super::*;
 use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use cryptorun_archive::responses::{DataCandles, DataTrades};
@@ -47,23 +47,18 @@ async fn expired_warm_candles_are_read_from_the_tables() {
     lab.kill(EAST);
     lab.grant(&warm(), WEST);
     lab.run(70, &[BTC]).await;
-    let stored = lab
-        .site(WEST)
-        .candles()
-        .query_blocking(|it| it.candles(&source(BTC), 0, u64::MAX, 1))
-        .unwrap();
+    let west = lab.site(WEST);
+    let stored =
+        west.candles().query_blocking(|it| it.candles(&source(BTC), 0, u64::MAX, 1)).unwrap();
     assert_eq!(stored[0].open_us / 1000, START_MS + 15 * MINUTE_MS, "a new holder refills nothing");
 }
 
 #[tokio::test(start_paused = true)]
 async fn expired_days_leave_the_tables_and_can_be_imported_again() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    lab.run(30, &[]).await;
+    let lab = started(30, &[]).await;
     lab.run(60, &[BTC]).await;
-    let old = add_earlier_trades(
-        &lab,
-        (1..=50).map(|id| (id, (START_MS - (100 - id) * 60 * MINUTE_MS) * 1000)),
-    );
+    let marks = (1..=50).map(|id| (id, (START_MS - (100 - id) * 60 * MINUTE_MS) * 1000));
+    let old = add_earlier_trades(&lab, marks);
     import(&lab, 1, Some(&old)).await;
     assert_eq!(trades(&lab).await.rows[0].id, Some(1));
 
@@ -73,10 +68,8 @@ async fn expired_days_leave_the_tables_and_can_be_imported_again() {
     lab.state().retention.insert(cold(), Millis::mins(30));
     lab.run(120, &[BTC]).await;
     let (found, midnight) = (trades(&lab).await, START_MS + 4 * 60 * MINUTE_MS);
-    assert!(
-        found.rows.len() >= 230 && found.rows.iter().all(|it| it.time.0 >= midnight),
-        "{found:?}"
-    );
+    assert!(found.rows.len() >= 230, "{found:?}");
+    assert!(found.rows.iter().all(|it| it.time.0 >= midnight), "{found:?}");
     assert_eq!(found.origin.reason, "older than the retention");
     assert_eq!(candles(&lab, "1d", 1440).await.rows.len(), 2, "the warm tier's two days");
     assert_no_hole(&lab).await;

@@ -2,6 +2,7 @@
 
 use super::{EVENT_LOG_FOLDER, Worker};
 use crate::app::run::WorkerError;
+use crate::ingest::feed::FeedEvent;
 use crate::query::service_levels;
 use crate::query::worker_state::WorkerState;
 use crate::replication::{access, probe};
@@ -9,8 +10,10 @@ use crate::scope::job::job;
 use crate::storage::{event_log, removed_scopes, watchdog};
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::clock_rate::watch_clocks;
+use cryptorun_platform::Platform;
 use cryptorun_platform::spawn::Task;
 use cryptorun_platform::tls::error_chain;
+use futures_util::future::BoxFuture;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -37,80 +40,35 @@ impl Worker {
         let (spawn, work_stop, session_stop) =
             (&platform.spawn, CancellationToken::new(), CancellationToken::new());
         let (failed, failures) = mpsc::channel(1);
-        let fail =
-            |what: &'static str, why: futures_util::future::BoxFuture<'static, Option<String>>| {
-                let (failed, stop) = (failed.clone(), session_stop.clone());
-                let watch = async move {
-                    if let Some(Some(why)) = stop.run_until_cancelled(why).await {
-                        drop(failed.try_send(WorkerError::Failed { what, why }));
-                    }
-                };
-                spawn.spawn("failure", Box::pin(watch));
+        let fail = |what: &'static str, failure: BoxFuture<'static, Option<String>>| {
+            let (failed, stop) = (failed.clone(), session_stop.clone());
+            let watch = async move {
+                if let Some(Some(why)) = stop.run_until_cancelled(failure).await {
+                    drop(failed.try_send(WorkerError::Failed { what, why }));
+                }
             };
+            spawn.spawn("failure", Box::pin(watch));
+        };
         let mut folders = vec![PathBuf::from(EVENT_LOG_FOLDER)];
         for (id, handle) in self.shared.handles.iter() {
             let sink = handle.sink.clone();
             fail("a scope's log", Box::pin(async move { Some(sink.wait_for_failure().await) }));
             folders.push(removed_scopes::folder(id).join("log"));
         }
-        let host = platform.clone();
-        fail(
-            "the data folder",
-            Box::pin(async move {
-                let gone = watchdog::wait_for_missing_folder(&host, &folders).await;
-                Some(format!(
-                    "{} is gone; start the worker again to copy its data from other regions",
-                    gone.display()
-                ))
-            }),
-        );
-        if let Some((mut received, comparisons)) = self.inputs.take() {
-            let WorkerState { log, hot, session: state, .. } = self.shared.clone();
-            fail(
-                "the queue",
-                Box::pin(async move {
-                    let stored = |events: &[_], bytes| {
-                        if state.has_cluster_version(event_log::PROVENANCE_SINCE) {
-                            log.enable_provenance();
-                        }
-                        hot.on_stored(events);
-                        hot.count_stored_bytes(bytes);
-                    };
-                    event_log::append_feed(&log, &mut received, stored)
-                        .await
-                        .err()
-                        .map(|error| error_chain(&error))
-                }),
-            );
-            let report = session_stop
-                .clone()
-                .run_until_cancelled_owned(Arc::clone(&client).report_comparison(comparisons));
+        fail("the data folder", Box::pin(watch_folders(platform.clone(), folders)));
+        let stop = || session_stop.clone();
+        if let Some((events, comparisons)) = self.inputs.take() {
+            fail("the queue", Box::pin(store_events(self.shared.clone(), events)));
+            let report = Arc::clone(&client).report_comparison(comparisons);
+            let report = stop().run_until_cancelled_owned(report);
             spawn.spawn("compared", Box::pin(async { _ = report.await }));
         }
-        spawn.spawn(
-            "peers",
-            Box::pin(track_peer_addresses(self.shared.clone(), session_stop.clone())),
-        );
-        spawn.spawn(
-            "people",
-            Box::pin(access::persist_user_table(
-                platform.clone(),
-                Arc::clone(&state),
-                session_stop.clone(),
-            )),
-        );
-        spawn.spawn(
-            "residency",
-            Box::pin(Arc::clone(&self.shared.access).log_residency_conflicts(session_stop.clone())),
-        );
-        spawn
-            .spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, session_stop.clone())));
-        spawn.spawn(
-            "probe",
-            Box::pin(probe::run(platform.clone(), regions, region, metrics, session_stop.clone())),
-        );
-        let renewal_task =
-            spawn.spawn("session", Box::pin(Arc::clone(&client).run(session_stop.clone())));
+        spawn.spawn("peers", Box::pin(track_peer_addresses(self.shared.clone(), stop())));
+        spawn.spawn("people", access::persist_user_table(platform.clone(), state.clone(), stop()));
+        spawn.spawn("residency", self.shared.access.clone().log_residency_conflicts(stop()));
+        spawn.spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, stop())));
+        spawn.spawn("probe", probe::run(platform.clone(), regions, region, metrics, stop()));
+        let renewal_task = spawn.spawn("session", Box::pin(Arc::clone(&client).run(stop())));
 
         let shared = self.shared.clone();
         let own = [
@@ -122,9 +80,8 @@ impl Worker {
         }
         let mut work_tasks: Vec<Task> =
             self.scopes.drain(..).map(|run| spawn.spawn("scope", run(work_stop.clone()))).collect();
-        work_tasks.push(
-            spawn.spawn("coverage", Arc::clone(&self.shared.coverage).run(work_stop.clone())),
-        );
+        work_tasks
+            .push(spawn.spawn("coverage", self.shared.coverage.clone().run(work_stop.clone())));
         RunningWorker { client, work_stop, session_stop, work_tasks, renewal_task, failures }
     }
 }
@@ -148,6 +105,29 @@ impl RunningWorker {
         self.session_stop.cancel();
         self.renewal_task.join().await;
     }
+}
+
+/// Waits until one of the log folders is gone, and describes the failure.
+async fn watch_folders(platform: Platform, folders: Vec<PathBuf>) -> Option<String> {
+    let gone = watchdog::wait_for_missing_folder(&platform, &folders).await;
+    let gone = gone.display();
+    Some(format!("{gone} is gone; start the worker again to copy its data from other regions"))
+}
+
+/// Appends the feeds' events to the event log and passes them to the hot tier. Describes the failure that ends it.
+async fn store_events(
+    worker: WorkerState,
+    mut events: mpsc::Receiver<FeedEvent>,
+) -> Option<String> {
+    let stored = |events: &[_], bytes| {
+        if worker.session.has_cluster_version(event_log::PROVENANCE_SINCE) {
+            worker.log.enable_provenance();
+        }
+        worker.hot.on_stored(events);
+        worker.hot.count_stored_bytes(bytes);
+    };
+    let ended = event_log::append_feed(&worker.log, &mut events, stored).await;
+    ended.err().map(|error| error_chain(&error))
 }
 
 /// Updates peer addresses from each directive. Runs as its own task, so that a busy scope cannot delay it.

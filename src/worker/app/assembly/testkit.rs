@@ -1,10 +1,9 @@
 //! Test harness that runs three workers in one process on paused time, with a fake control plane and a fake venue.
 
 use super::{Environment, RunningWorker, Worker};
-use crate::app::settings::read_worker_from;
-use crate::ingest::feed::{Fact, Latest};
-use crate::ingest::feed::{FeedEvent, FeedReport, Via};
-use crate::ingest::history::{ListedTrades, TradeHistory};
+use crate::app::settings::read_worker_text;
+use crate::ingest::feed::{Fact, FeedEvent, FeedReport, Latest, Via};
+use crate::ingest::history::{HistoryError, ListedTrades, TradeHistory};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Side, Source, Trade};
 use crate::ingest::region_updates::{RegionUpdate, Update};
@@ -14,8 +13,11 @@ use crate::ingest::settings::VenueSettings;
 use crate::query::minutes;
 use crate::query::worker_state::WorkerState;
 use crate::replication::server::DataService;
-use crate::storage::fenced_log::sqlite::SqliteStore;
+use crate::storage::fenced_log::fence::tests::epoch_of;
+use crate::storage::fenced_log::sqlite::{SqliteStore, TierTables};
+use crate::tiers::cold::transfer::FILES;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
+use crate::tiers::hot::message::COMPARE;
 use crate::tiers::store::StoreOptions;
 use crate::tiers::venues::{OpenedVenue, Venues};
 use crate::tiers::warm::candle::{Candle, CandleState};
@@ -26,8 +28,7 @@ use cryptorun_client::session::control::{Call, CallFailed, Caller, Control};
 use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::command::{Extended, Renewed};
-use cryptorun_core::model::config::CLUSTER_VERSION;
-use cryptorun_core::model::config::{ClusterId, Limits};
+use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId, Limits};
 use cryptorun_core::model::reconcile::Order;
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
@@ -35,17 +36,16 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::dial::UrlError;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Owner, WriterMode};
-use cryptorun_platform::settings::Reader;
 use cryptorun_platform::spawn::TokioSpawn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -69,6 +69,11 @@ pub fn cold() -> ScopeId {
 
 pub fn source(symbol: &str) -> Source {
     Source { venue: crate::ingest::model::VenueId::Kraken, symbol: symbol.parse().unwrap() }
+}
+
+/// Returns a log writer whose syncs take no time.
+pub fn instant_writer() -> WriterMode {
+    WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(|| Duration::ZERO) }
 }
 
 #[derive(Clone)]
@@ -195,11 +200,7 @@ impl TestWorkers {
              scopes:\n  warm/global: {{ symbols: [{symbols}] }}\n  cold/global: {{ symbols: [{symbols}] }}\n{}",
             self.state().yaml
         );
-        let settings = read_worker_from(
-            Reader::parse("worker.yaml", &yaml).unwrap(),
-            Path::new("worker.yaml"),
-        )
-        .unwrap();
+        let settings = read_worker_text("worker.yaml", &yaml).unwrap();
         let clock_offset_ms = Arc::<AtomicI64>::default();
         let platform = Platform {
             clock: Arc::new(PausedClock(self.started_at, Arc::clone(&clock_offset_ms))),
@@ -209,16 +210,12 @@ impl TestWorkers {
         };
         let edge = Arc::new(FakeConnections { lab: self.clone(), region, peers: Mutex::default() });
         let located = Arc::clone(&edge);
-        let driver = || WriterMode::Task {
-            spawn: Arc::new(TokioSpawn),
-            sync_delay: Arc::new(|| Duration::ZERO),
-        };
         let environment = Environment {
             id: "w".to_owned(),
             instance: 0,
             stores: StoreOptions {
                 owner: Owner([7; 16]),
-                driver: Arc::new(driver),
+                driver: Arc::new(instant_writer),
                 segment_bytes: Some(64 << 10),
                 data,
                 bucket: None,
@@ -226,26 +223,16 @@ impl TestWorkers {
             },
             peers: edge.clone(),
             locate: Box::new(move |number, at| {
-                located
-                    .peers
-                    .lock()
-                    .unwrap()
-                    .insert(number, at.and_then(|at| at.region).unwrap_or_default());
+                let region = at.and_then(|at| at.region).unwrap_or_default();
+                located.peers.lock().unwrap().insert(number, region);
             }),
             control: Caller::new(edge.clone()),
             venues: edge,
             metrics: Metrics::new(),
         };
         let worker = Worker::open(&settings, &platform, environment).unwrap();
-        self.state().sites.insert(
-            region,
-            TestRegion {
-                shared: worker.shared.clone(),
-                reporter: worker.reporter.clone(),
-                disk,
-                clock_offset_ms,
-            },
-        );
+        let (shared, reporter) = (worker.shared.clone(), worker.reporter.clone());
+        self.state().sites.insert(region, TestRegion { shared, reporter, disk, clock_offset_ms });
         worker
     }
 
@@ -271,13 +258,8 @@ impl TestWorkers {
         // The old worker's tasks still hold its stores, so swap in empty ones to close the SQLite files.
         for handle in site.shared.handles.values() {
             match &handle.rows {
-                ScopeData::Candles(it) => {
-                    it.query_blocking(|store| *store = SqliteStore::in_memory().unwrap())
-                }
-                ScopeData::Tables(it) => it
-                    .copier
-                    .versions
-                    .run_query_blocking(|store| *store = SqliteStore::in_memory().unwrap()),
+                ScopeData::Candles(it) => it.query_blocking(close),
+                ScopeData::Tables(it) => it.copier.versions.run_query_blocking(close),
                 ScopeData::None => {}
             }
         }
@@ -287,11 +269,8 @@ impl TestWorkers {
 
     fn start_on(&self, region: &'static str, symbols: &str, disk: SimDisk) {
         let mut worker = self.open_on(region, symbols, disk);
-        worker.shared.session.opened(
-            &renewed(0, Vec::new()),
-            Timing::of(Profile::Wan),
-            Limits::default(),
-        );
+        let (opened, timing) = (renewed(0, Vec::new()), Timing::of(Profile::Wan));
+        worker.shared.session.opened(&opened, timing, Limits::default());
         let mut state = self.state();
         state.services.insert(region, Arc::new(worker.data_service()));
         state.running.insert(region, worker.start());
@@ -308,51 +287,18 @@ impl TestWorkers {
     /// Grants `scope` to `region` in a new epoch that starts at the end of the longest log.
     pub fn grant(&self, scope: &ScopeId, region: &str) {
         let mut state = self.state();
-        let ends = state
-            .sites
-            .values()
-            .filter_map(|site| Some(site.shared.handles.get(scope)?.sink.view().end));
-        let start = ends.max_by_key(|end| end.seq).unwrap_or(Position::START);
+        let handles = state.sites.values().filter_map(|site| site.shared.handles.get(scope));
+        let start = handles.map(|it| it.sink.view().end).max_by_key(|end| end.seq);
         let epochs = state.epochs.entry(scope.clone()).or_default();
-        let epoch = crate::storage::fenced_log::fence::tests::epoch_of(
-            epochs.len() as u64 + 1,
-            region,
-            start,
-        );
-        epochs.push(epoch);
+        epochs.push(epoch_of(epochs.len() as u64 + 1, region, start.unwrap_or(Position::START)));
     }
 
     /// Advances time. Each second, the venue issues one trade per symbol and the cluster renews every lease.
     pub async fn run(&self, seconds: u64, symbols: &[&str]) {
         for _ in 0..seconds {
             self.send_directives();
-            {
-                let (at_us, mut sent) = (self.now().0 * 1000, Vec::new());
-                let mut state = self.state();
-                let new: Vec<Trade> =
-                    symbols.iter().map(|symbol| state.issue(source(symbol), at_us)).collect();
-                for (_, sources, events) in state
-                    .feeds
-                    .iter()
-                    .filter(|(region, ..)| !state.cut_off.contains(region) && !state.is_venue_down)
-                {
-                    let trades = new
-                        .iter()
-                        .filter(|trade| sources.contains(&trade.source) && !state.is_stream_silent);
-                    sent.extend(
-                        trades.map(|trade| {
-                            (events.clone(), FeedEvent::Trade(trade.clone(), Via::Feed))
-                        }),
-                    );
-                    sent.extend(sources.iter().map(|it| {
-                        (events.clone(), FeedEvent::Watermark { source: it.clone(), at_us })
-                    }));
-                    let answered = sources.iter().filter(|_| !state.is_history_down);
-                    sent.extend(answered.map(|it| (events.clone(), state.latest(it, at_us))));
-                }
-                drop(state);
-                sent.into_iter().for_each(|(events, event)| drop(events.try_send(event)));
-            }
+            let at_us = self.now().0 * 1000;
+            self.state().trade(symbols, at_us);
             sleep(Duration::from_secs(1)).await;
         }
     }
@@ -368,10 +314,8 @@ impl TestWorkers {
             for (scope, epochs) in &state.epochs {
                 // As in a real cluster, an epoch begins only when its holder has every earlier record.
                 let last = &epochs[epochs.len() - 1];
-                let sink = state
-                    .sites
-                    .get(last.region.as_str())
-                    .and_then(|it| it.shared.handles.get(scope));
+                let holder = state.sites.get(last.region.as_str());
+                let sink = holder.and_then(|it| it.shared.handles.get(scope));
                 let is_vacant = sink.is_some_and(|it| it.sink.view().end.seq < last.start.seq);
                 let epochs = &epochs[..epochs.len() - usize::from(is_vacant)];
                 let Epoch { token, start, region: holder, .. } = epochs[epochs.len() - 1].clone();
@@ -390,21 +334,13 @@ impl TestWorkers {
                     worker: "w".into(),
                     addresses: WorkerAddresses::default(),
                 };
+                let members = state.members.as_deref().unwrap_or(&REGIONS);
+                let order = state.reconcile.as_ref().filter(|it| holds && it.0 == *scope);
                 directives.push(Directive {
                     epochs: epochs.to_vec(),
                     peers: state.sites.keys().filter(|other| *other != region).map(peer).collect(),
-                    members: state
-                        .members
-                        .as_deref()
-                        .unwrap_or(&REGIONS)
-                        .iter()
-                        .map(|it| (*it).into())
-                        .collect(),
-                    reconcile: state
-                        .reconcile
-                        .as_ref()
-                        .filter(|it| holds && it.0 == *scope)
-                        .map(|it| it.1),
+                    members: members.iter().map(|it| (*it).into()).collect(),
+                    reconcile: order.map(|it| it.1),
                     merged_at: state.merged_at,
                     retention: state.retention.get(scope).copied(),
                     cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
@@ -419,34 +355,38 @@ impl TestWorkers {
 }
 
 impl TestWorkersState {
-    fn latest(&self, source: &Source, to_us: u64) -> FeedEvent {
-        let last_id = self.venue_trades.iter().rfind(|it| it.source == *source).map(|it| it.id);
-        FeedEvent::Evidence {
-            source: source.clone(),
-            fact: Fact::Latest(Latest { last_id, to_us, is_halted: false }),
+    /// Issues one trade per symbol, and sends it and the venue's progress to each connected region.
+    fn trade(&mut self, symbols: &[&str], at_us: u64) {
+        let new: Vec<Trade> = symbols.iter().map(|it| self.issue(source(it), at_us)).collect();
+        for (region, sources, events) in &self.feeds {
+            if self.cut_off.contains(region) || self.is_venue_down {
+                continue;
+            }
+            let send = |event| drop(events.try_send(event));
+            for trade in
+                new.iter().filter(|it| sources.contains(&it.source) && !self.is_stream_silent)
+            {
+                send(FeedEvent::Trade(trade.clone(), Via::Feed));
+            }
+            sources.iter().for_each(|it| send(FeedEvent::Watermark { source: it.clone(), at_us }));
+            let answered = sources.iter().filter(|_| !self.is_history_down);
+            answered.for_each(|it| send(self.latest(it, at_us)));
         }
     }
 
+    fn latest(&self, source: &Source, to_us: u64) -> FeedEvent {
+        let last_id = self.venue_trades.iter().rfind(|it| it.source == *source).map(|it| it.id);
+        let fact = Fact::Latest(Latest { last_id, to_us, is_halted: false });
+        FeedEvent::Evidence { source: source.clone(), fact }
+    }
+
     pub fn issue(&mut self, source: Source, at_us: u64) -> Trade {
-        let id = 101
-            + self
-                .venue_trades
-                .iter()
-                .rev()
-                .find(|it| it.source == source)
-                .map_or(0, |last| last.id - 100);
+        let last = self.venue_trades.iter().rfind(|it| it.source == source);
+        let id = last.map_or(101, |last| last.id + 1);
         let id = self.not_issued.run_of(id).map_or(id, |skipped| skipped.last + 1);
         let price = 10_000 + (id % 17).cast_signed();
-        let trade = Trade {
-            source,
-            id,
-            at_us,
-            price,
-            qty: 5,
-            price_scale: 1,
-            qty_scale: 2,
-            taker: Side::Buy,
-        };
+        let (price_scale, qty_scale, taker) = (1, 2, Side::Buy);
+        let trade = Trade { source, id, at_us, price, qty: 5, price_scale, qty_scale, taker };
         self.venue_trades.push(trade.clone());
         trade
     }
@@ -458,6 +398,11 @@ impl TestWorkersState {
             events.try_send(FeedEvent::Trade(trade.clone(), Via::History)).unwrap();
         }
     }
+}
+
+/// Replaces a store with an empty one, which closes its file.
+fn close<T: TierTables>(store: &mut SqliteStore<T>) {
+    *store = SqliteStore::in_memory().unwrap();
 }
 
 fn renewed(seq: u64, extended: Vec<Extended>) -> Renewed {
@@ -477,10 +422,8 @@ impl Clock for PausedClock {
     }
 
     fn wall(&self) -> WallTime {
-        WallTime(
-            (START_MS + self.raw().as_millis() as u64)
-                .saturating_add_signed(self.1.load(Ordering::Relaxed)),
-        )
+        let now_ms = START_MS + self.raw().as_millis() as u64;
+        WallTime(now_ms.saturating_add_signed(self.1.load(Ordering::Relaxed)))
     }
 }
 
@@ -493,10 +436,8 @@ struct FakeConnections {
 
 impl FakeConnections {
     fn connect(&self, number: u64) -> Result<(Arc<DataService>, Peer), CallError> {
-        let (to, state) = (
-            self.peers.lock().unwrap().get(&number).cloned().unwrap_or_default(),
-            self.lab.state(),
-        );
+        let to = self.peers.lock().unwrap().get(&number).cloned().unwrap_or_default();
+        let state = self.lab.state();
         let is_open = !state.cut_off.contains(self.region) && !state.cut_off.contains(to.as_str());
         let service =
             state.services.get(to.as_str()).filter(|_| is_open).ok_or(CallError::Unreachable)?;
@@ -517,9 +458,7 @@ impl Peers for FakeConnections {
     /// through repair.
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let ((service, from), (own, other)) = (self.connect(to)?, Duplex::pair(4));
-        if ![crate::tiers::cold::transfer::FILES, crate::tiers::hot::message::COMPARE]
-            .contains(&kind)
-        {
+        if ![FILES, COMPARE].contains(&kind) {
             return Err(CallError::Unreachable);
         }
         tokio::spawn(async move { service.stream(&from, kind, other).await });
@@ -548,7 +487,7 @@ impl Venues for FakeConnections {
         settings: &VenueSettings,
         _: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
-    ) -> Result<OpenedVenue, String> {
+    ) -> Result<OpenedVenue, UrlError> {
         let sources = settings.symbols.iter().map(|symbol| source(symbol.as_str())).collect();
         self.lab.state().feeds.push((self.region, sources, events.clone()));
         let (updates, mut pending_updates) = mpsc::channel(4);
@@ -561,18 +500,15 @@ impl Venues for FakeConnections {
             }
         };
         let feed = Feed { report: watch::channel(Arc::new(FeedReport::default())).1, updates };
-        Ok(OpenedVenue {
-            feed,
-            history: Arc::new(self.lab.clone()),
-            run: Box::new(|_| Box::pin(repairs)),
-        })
+        let history = Arc::new(self.lab.clone());
+        Ok(OpenedVenue { feed, history, run: Box::new(|_| Box::pin(repairs)) })
     }
 }
 
 #[async_trait]
 impl TradeHistory for TestWorkers {
-    async fn trades(&self, _: &Source, _: u64, _: u64) -> Result<Vec<Trade>, String> {
-        Err("not listed by time".to_owned())
+    async fn trades(&self, _: &Source, _: u64, _: u64) -> Result<Vec<Trade>, HistoryError> {
+        Err(HistoryError::Unavailable("not listed by time"))
     }
 
     async fn trades_by_id(
@@ -580,21 +516,16 @@ impl TradeHistory for TestWorkers {
         source: &Source,
         ids: IdRange,
         _: RangeInclusive<u64>,
-    ) -> Result<ListedTrades, String> {
+    ) -> Result<ListedTrades, HistoryError> {
         let state = self.state();
-        let trades = state
-            .venue_trades
-            .iter()
-            .filter(|it| it.source == *source && ids.contains(it.id))
-            .cloned()
-            .collect();
-        (!state.is_history_down)
-            .then_some(ListedTrades {
-                trades,
-                covered: IdSet::span(ids.first, ids.last),
-                skipped: IdSet::span(ids.first, ids.last).within(&state.not_issued),
-            })
-            .ok_or("down".to_owned())
+        if state.is_history_down {
+            return Err(HistoryError::Unavailable("down"));
+        }
+        let trades =
+            state.venue_trades.iter().filter(|it| it.source == *source && ids.contains(it.id));
+        let covered = IdSet::span(ids.first, ids.last);
+        let skipped = covered.within(&state.not_issued);
+        Ok(ListedTrades { trades: trades.cloned().collect(), covered, skipped })
     }
 }
 
@@ -603,17 +534,10 @@ impl TestWorkers {
     pub async fn read(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
         let (site, source) = (self.site(region), source(symbol));
         let served =
-            minutes::latest(&site.shared, site.candles(), &source, 0..u64::MAX, 1000, false)
-                .await
-                .unwrap();
-        let rows = served
-            .rows
-            .into_iter()
-            .map(|(row, _)| row)
-            .filter(|row| row.state != CandleState::Open)
-            .collect();
-        let withheld = served.withheld_us;
-        (rows, withheld)
+            minutes::latest(&site.shared, site.candles(), &source, 0..u64::MAX, 1000, false);
+        let served = served.await.unwrap();
+        let rows = served.rows.into_iter().map(|(row, _)| row);
+        (rows.filter(|row| row.state != CandleState::Open).collect(), served.withheld_us)
     }
 
     /// Asserts that candles marked complete match the venue's trades. Returns the number of incomplete closed candles.

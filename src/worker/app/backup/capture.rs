@@ -95,10 +95,8 @@ impl Capture<'_> {
     fn capture_tree(&mut self, folder: &str) -> io::Result<()> {
         let (files, folders) = self.list(folder)?;
         files.iter().try_for_each(|path| self.capture_file(path))?;
-        folders
-            .iter()
-            .filter(|it| !it.ends_with("/_delta_log"))
-            .try_for_each(|it| self.capture_tree(it))
+        let mut folders = folders.iter().filter(|it| !it.ends_with("/_delta_log"));
+        folders.try_for_each(|it| self.capture_tree(it))
     }
 
     /// Stores a file that is never modified in place. Skips the file if it was deleted after it was listed.
@@ -136,9 +134,8 @@ impl Capture<'_> {
     /// Returns a folder's files and subfolders, sorted, excluding locks and temporary or damaged files.
     fn list(&self, folder: &str) -> io::Result<(Vec<String>, Vec<String>)> {
         let (mut files, mut folders, path) = (Vec::new(), Vec::new(), self.data.join(folder));
-        for entry in
-            none_if_not_found(fs::read_dir(&path)).map_err(with_path(&path))?.into_iter().flatten()
-        {
+        let entries = none_if_not_found(fs::read_dir(&path)).map_err(with_path(&path))?;
+        for entry in entries.into_iter().flatten() {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_transient = name.starts_with('.')

@@ -139,22 +139,18 @@ impl Repository {
         let (json, _) =
             text.split_once('\n').filter(is_intact).ok_or_else(|| self.damaged_error(&object))?;
         let manifest: Manifest = serde_json::from_str(json)?;
-        match manifest.format {
-            FORMAT => Ok(manifest),
-            other => Err(io::Error::other(format!(
-                "backup {name} has format {other}; use a newer release"
-            ))),
+        if manifest.format != FORMAT {
+            let text = format!("backup {name} has format {}; use a newer release", manifest.format);
+            return Err(io::Error::other(text));
         }
+        Ok(manifest)
     }
 
     /// Reads a chunk and verifies its hash.
     pub fn chunk(&self, hash: &Hash) -> io::Result<Vec<u8>> {
-        let bytes = self.read(&chunk_name(hash))?;
-        if Hash::of(&bytes) == *hash {
-            Ok(bytes)
-        } else {
-            Err(self.damaged_error(&chunk_name(hash)))
-        }
+        let name = chunk_name(hash);
+        let bytes = self.read(&name)?;
+        if Hash::of(&bytes) == *hash { Ok(bytes) } else { Err(self.damaged_error(&name)) }
     }
 
     /// Deletes all but `keep` backups, always retaining `current`, and then the unreferenced chunks.
@@ -165,9 +161,8 @@ impl Repository {
         let (old, kept) = names.split_at(names.len().saturating_sub(keep));
         let mut used = BTreeSet::new();
         for name in kept {
-            used.extend(
-                self.manifest(name)?.files.iter().flat_map(|it| &it.chunks).map(chunk_name),
-            );
+            let files = self.manifest(name)?.files;
+            used.extend(files.iter().flat_map(|it| &it.chunks).map(chunk_name));
         }
         old.iter().try_for_each(|name| self.storage.remove(&manifest_name(name)))?;
         self.chunks.difference(&used).try_for_each(|chunk| self.storage.remove(chunk))
@@ -175,9 +170,8 @@ impl Repository {
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         private::write(&self.staged, bytes).map_err(with_path(&self.staged))?;
-        self.storage
-            .replace(&self.staged, name)
-            .map_err(with_path(self.storage.address(name).as_ref()))
+        let replaced = self.storage.replace(&self.staged, name);
+        replaced.map_err(with_path(self.storage.address(name).as_ref()))
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
@@ -188,10 +182,8 @@ impl Repository {
     }
 
     fn damaged_error(&self, name: &str) -> io::Error {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("{} is damaged", self.storage.address(name)),
-        )
+        let text = format!("{} is damaged", self.storage.address(name));
+        io::Error::new(io::ErrorKind::InvalidData, text)
     }
 }
 

@@ -25,10 +25,9 @@ impl Backups {
         let _worker = lock_file(&self.data.join("lock"), "the worker is running; stop it first")?;
         let present = contents(&self.data)?;
         if !present.is_empty() && !replace {
-            let folder = self.data.display();
-            return Err(io::Error::other(format!(
-                "{folder} is not empty; --replace moves its contents aside"
-            )));
+            let text =
+                format!("{} is not empty; --replace moves its contents aside", self.data.display());
+            return Err(io::Error::other(text));
         }
         let fetched = self.data.join(WORK_FOLDER).join("restored");
         none_if_not_found(fs::remove_dir_all(&fetched)).map_err(with_path(&fetched))?;
@@ -51,10 +50,8 @@ impl Backups {
 
     fn fetch(&self, file: &StoredFile, folder: &Path) -> io::Result<()> {
         if !Path::new(&file.path).components().all(|part| matches!(part, Component::Normal(_))) {
-            return Err(io::Error::other(format!(
-                "the backup has a path outside the data folder: {}",
-                file.path
-            )));
+            let text = format!("the backup has a path outside the data folder: {}", file.path);
+            return Err(io::Error::other(text));
         }
         let path = folder.join(&file.path);
         path.parent().map_or(Ok(()), private::create_folder)?;

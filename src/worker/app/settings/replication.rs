@@ -5,7 +5,7 @@
 
 use crate::tiers::hot::ConflictPolicy;
 use cryptorun_core::types::time::Millis;
-use cryptorun_platform::settings::Reader;
+use cryptorun_platform::settings::{InvalidValue, Reader};
 use std::path::Path;
 
 const FILE: &str = "data_sources.yaml";
@@ -40,7 +40,7 @@ pub(super) fn read(r: &Reader, base: &Path) -> ReplicationSettings {
     })
 }
 
-fn from_file(path: &Path) -> Result<ReplicationSettings, String> {
+fn from_file(path: &Path) -> Result<ReplicationSettings, InvalidValue> {
     let file = Reader::open(path).map_err(|error| error.to_string())?;
     let keys = file.map("cold").map("streaming").map("replication");
     let rule = keys.string("conflict_resolution").optional().map(|rule| rule.to_lowercase());
@@ -51,12 +51,11 @@ fn from_file(path: &Path) -> Result<ReplicationSettings, String> {
             ConflictPolicy::PrimaryRegionWins(region.into())
         }
         (Some("primary_region_wins"), None) => {
-            return Err("primary_region_wins needs primary_region".to_owned());
+            return Err("primary_region_wins needs primary_region".into());
         }
         (Some(rule), _) => {
-            return Err(format!(
-                "conflict_resolution is {rule}, not timestamp_wins, primary_region_wins or manual_review"
-            ));
+            let known = "timestamp_wins, primary_region_wins or manual_review";
+            return Err(format!("conflict_resolution is {rule}, not {known}").into());
         }
     };
     let lag = |policy: &str, default: Millis| {

@@ -59,12 +59,9 @@ impl WorkerSettings {
             if listing.is_none() && id.tier != Tier::Hot {
                 continue;
             }
+            let listed = listing.into_iter().flat_map(sources);
             let settings = ScopeSettings {
-                sources: listing
-                    .into_iter()
-                    .flat_map(sources)
-                    .map(|it| symbol_map.follow(it))
-                    .collect(),
+                sources: listed.map(|it| symbol_map.follow(it)).collect(),
                 // A retiring scope that uses its last list still counts as replicated, so it causes no reload.
                 is_replicated: replicated.is_some() || own.is_none(),
                 residency,
@@ -75,10 +72,8 @@ impl WorkerSettings {
         let all: BTreeSet<&Source> = scopes.values().flat_map(|scope| &scope.sources).collect();
         let with_symbols = |venue: &VenueSettings| {
             let own = all.iter().filter(|source| source.venue == venue.venue);
-            VenueSettings {
-                symbols: own.map(|source| source.symbol.clone()).collect(),
-                ..venue.clone()
-            }
+            let symbols = own.map(|source| source.symbol.clone()).collect();
+            VenueSettings { symbols, ..venue.clone() }
         };
         let venues =
             self.all_venues.iter().map(with_symbols).filter(|it| !it.symbols.is_empty()).collect();
@@ -96,14 +91,11 @@ pub(super) fn read(r: &Reader) -> Option<BTreeMap<ScopeId, DeclaredScope>> {
             scope.string("residency").example("eu-west-1").optional().map(RegionName::from);
         match id {
             Ok(id) if id.is_application() => {
-                r.problem(
-                    "scopes",
-                    format!("{id} is held by `cryptorun lease`, not by a worker"),
-                    "",
-                );
+                let reason = format!("{id} is held by `cryptorun lease`, not by a worker");
+                r.problem("scopes", reason, "");
             }
             Ok(id) => drop(scopes.insert(id, DeclaredScope { listing, residency })),
-            Err(reason) => r.problem("scopes", reason, "warm/global"),
+            Err(error) => r.problem("scopes", error.to_string(), "warm/global"),
         }
     }
     if r.has("scopes") && scopes.keys().all(|id| id.tier == Tier::Hot) {
@@ -174,10 +166,8 @@ mod tests {
     #[test]
     fn replicated_list_overrides_the_file_and_retired_scopes_are_dropped() {
         let file = "scopes: {warm/a: &own {symbols: [BTC/USD]}, warm/b: *own, warm/c: *own}";
-        let known = KnownAssignment::updated(
-            None,
-            assignment(&["warm/a", "warm/d"], &["warm/b"], &["warm/c"]),
-        );
+        let assignment = assignment(&["warm/a", "warm/d"], &["warm/b"], &["warm/c"]);
+        let known = KnownAssignment::updated(None, assignment);
         assert_eq!(served(file, Some(&known)), ["warm/a okx:SOL/USDC", "warm/b kraken:BTC/USD"]);
     }
 

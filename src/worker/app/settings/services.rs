@@ -8,7 +8,7 @@ use cryptorun_fanout::{
     BrokerTarget, ClientCertificate, HAS_KAFKA, HAS_NATS, KafkaSettings, NatsLogin, NatsSettings,
 };
 use cryptorun_platform::dial::Endpoint;
-use cryptorun_platform::settings::{Reader, parse_address};
+use cryptorun_platform::settings::{InvalidValue, Reader, parse_address};
 use std::path::Path;
 use std::str::FromStr;
 
@@ -71,10 +71,8 @@ pub(super) fn backup(r: &Reader, base: &Path, own: Option<&RegionName>) -> Backu
     if folder.is_some() && bucket.is_some() {
         r.problem("folder", "cannot be combined with `s3`", "");
     }
-    let keep = r
-        .count("keep")
-        .example("7")
-        .check(|it| (*it == 0).then(|| "must be at least 1".to_owned()));
+    let keep = r.count("keep").example("7");
+    let keep = keep.check(|it| (*it == 0).then(|| "must be at least 1".to_owned()));
     BackupSettings {
         destination: folder.map(Destination::Folder).or(bucket.map(Destination::Bucket)),
         keep: usize::try_from(keep.default(7)).unwrap_or(usize::MAX),
@@ -179,8 +177,9 @@ fn kafka(kafka: &Reader, base: &Path) -> Option<BrokerTarget> {
 pub(super) struct HostPort(pub(super) String);
 
 impl FromStr for HostPort {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = InvalidValue;
+
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         parse_address(text).map(Self)
     }
 }
@@ -201,10 +200,8 @@ mod tests {
     fn nats_takes_one_login_a_client_certificate_and_stream_limits() {
         let read = read_nats("user: w, password: p, cert: c, key: k, replicas: 3, max_bytes: 1MiB")
             .unwrap();
-        assert_eq!(
-            read.login,
-            Some(NatsLogin::Password { user: "w".into(), file: "/etc/p".into() })
-        );
+        let login = NatsLogin::Password { user: "w".into(), file: "/etc/p".into() };
+        assert_eq!(read.login, Some(login));
         assert_eq!(read.client_certificate.unwrap().key, Path::new("/etc/k"));
         assert_eq!((read.replicas, read.max_bytes), (3, Some(1 << 20)));
         assert_eq!(read_nats("token: t").unwrap().login, Some(NatsLogin::Token("/etc/t".into())));

@@ -1,4 +1,6 @@
 use super::*;
+use crate::app::assembly::testkit::{EAST, EU, WEST, warm};
+use crate::storage::fenced_log::fence::tests::Host;
 use cryptorun_core::controller::directive::{Directive, Want};
 use cryptorun_core::model::command::Renewed;
 use cryptorun_core::model::config::{ClusterId, Limits};
@@ -7,17 +9,6 @@ use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::{Grant, PeopleTable, Person};
 use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_platform::clock::ManualClock;
-use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::spawn::TokioSpawn;
-
-const EAST: &str = "us-east-1";
-const WEST: &str = "us-west-2";
-const EU: &str = "eu-west-1";
-
-fn warm() -> ScopeId {
-    ScopeId::new(Tier::Warm, "global")
-}
 
 /// Returns an identity in the east region.
 pub(crate) fn id(class: Class, name: &str) -> SpiffeId {
@@ -63,10 +54,8 @@ fn removed_user_is_denied_once_the_new_table_arrives() {
     session.set_people(table(4, &[("ana", None), ("service:grafana", None)]));
     assert_eq!(access.check_read(&ana, Some(&warm())), Ok(()));
     assert_eq!(access.check_read(&id(Class::Service, "grafana"), None), Ok(()));
-    assert!(
-        access.check_read(&id(Class::Service, "ana"), None).is_err(),
-        "a service does not get the role of a user with its name"
-    );
+    let service = access.check_read(&id(Class::Service, "ana"), None);
+    assert!(service.is_err(), "a service does not get the role of a user with its name");
 
     session.set_people(table(5, &[("ben", None)]));
     assert!(access.check_read(&ana, None).unwrap_err().to_string().contains("role reader"));
@@ -91,18 +80,10 @@ fn users_are_denied_with_a_reason_before_first_cluster_contact() {
     let (session, ana) = (session(), id(Class::Person, "ana"));
     let access = access(&session, None);
     assert_eq!(access.check_read(&ana, None), Err(Denied::NoUserTable(None)));
-    assert!(session.in_trouble("nothing listens on h:7400".to_owned()));
-    assert!(
-        !session.in_trouble("nothing listens on h:7400".to_owned()),
-        "the same error is reported once"
-    );
-    assert!(
-        access
-            .check_read(&ana, None)
-            .unwrap_err()
-            .to_string()
-            .contains("nothing listens on h:7400")
-    );
+    let error = "nothing listens on h:7400";
+    assert!(session.in_trouble(error.to_owned()));
+    assert!(!session.in_trouble(error.to_owned()), "the same error is reported once");
+    assert!(access.check_read(&ana, None).unwrap_err().to_string().contains(error));
     // A node of an older release opens sessions but sends no user table.
     open_session(&session);
     assert_eq!(access.check_read(&ana, None), Ok(()));
@@ -111,13 +92,8 @@ fn users_are_denied_with_a_reason_before_first_cluster_contact() {
 
 #[tokio::test(start_paused = true)]
 async fn user_table_is_saved_for_the_next_start() {
-    let disk = SimDisk::new();
-    let platform = Platform {
-        clock: Arc::new(ManualClock::new(WallTime(0))),
-        random: Arc::new(SeededRandom::new(1)),
-        spawn: Arc::new(TokioSpawn),
-        disk: Arc::new(disk.clone()),
-    };
+    let host = Host::new(EAST);
+    let (platform, disk) = (host.platform(), host.disk);
     assert_eq!(load_user_table(&disk).unwrap(), None);
     let (session, stop) = (session(), CancellationToken::new());
     let keeping = tokio::spawn(persist_user_table(platform, Arc::clone(&session), stop.clone()));
@@ -143,10 +119,8 @@ fn residencies_of_cluster_and_worker_yaml_both_apply() {
     ] {
         let session = session();
         let access = access(&session, own);
-        assert!(
-            access.check_residency(&warm(), WEST).is_err(),
-            "denied before the first directive"
-        );
+        let early = access.check_residency(&warm(), WEST);
+        assert!(early.is_err(), "denied before the first directive");
         session.direct(vec![directive(cluster_residency)]);
         let may = |region: &&str| access.check_residency(&warm(), region).is_ok();
         let found: Vec<&str> = [EAST, WEST, EU].into_iter().filter(may).collect();
@@ -164,8 +138,6 @@ fn residency_conflict_with_the_cluster_is_reported() {
         session.direct(vec![Directive { rev, ..directive(cluster_residency) }]);
         let conflicts = access.residency_conflicts();
         assert_eq!(conflicts.len(), usize::from(contradicts), "{conflicts:?}");
-        assert!(
-            conflicts.iter().all(|conflicts| conflicts.contains("correct or remove `residency`"))
-        );
+        assert!(conflicts.iter().all(|it| it.contains("correct or remove `residency`")));
     }
 }

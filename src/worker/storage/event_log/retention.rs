@@ -2,6 +2,7 @@
 
 use super::{Inner, codec, lock};
 use cryptorun_platform::segments::{LogOffset, SegmentedLog};
+use std::error::Error;
 use std::time::Duration;
 
 impl Inner {
@@ -63,10 +64,7 @@ impl Inner {
                 Ok(_) => lock(&self.segment_starts).forget_below(kept),
                 // The next acknowledgement retries the deletion; correctness does not depend on it.
                 Err(error) => {
-                    tracing::warn!(
-                        error = &error as &dyn std::error::Error,
-                        "cannot delete event log segments"
-                    );
+                    tracing::warn!(error = &error as &dyn Error, "cannot delete event log segments")
                 }
             }
         }

@@ -32,11 +32,8 @@ impl SegmentStarts {
         let is_early = |starts: &BTreeMap<Source, TradeMark>| {
             starts.values().all(|newest| newest.at_us < at_us)
         };
-        self.0
-            .iter()
-            .rev()
-            .find(|(_, starts)| is_early(starts))
-            .map(|(segment, _)| segment.saturating_sub(1))
+        let after = self.0.iter().rev().find(|(_, starts)| is_early(starts));
+        after.map(|(segment, _)| segment.saturating_sub(1))
     }
 
     /// Returns the first segment to retain. The segments in `first..done` are fully acknowledged. Each is retained
@@ -70,12 +67,7 @@ impl SegmentStarts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ingest::model::VenueId;
-    use crate::ingest::test_util::symbol;
-
-    fn source(of: &str) -> Source {
-        Source { venue: VenueId::Kraken, symbol: symbol(of) }
-    }
+    use crate::app::assembly::testkit::source;
 
     /// Returns an index of ten segments, each with ten trades one second apart.
     fn ten_segments() -> SegmentStarts {
@@ -83,10 +75,8 @@ mod tests {
         for segment in 1..=10 {
             let id = segment * 10 - 1;
             let last = TradeMark { id, at_us: id * 1_000_000 };
-            starts.record_start(
-                segment,
-                &[(source("BTC/USD"), ResumePoint { last, missing: vec![] })].into(),
-            );
+            let resume = ResumePoint { last, missing: vec![] };
+            starts.record_start(segment, &[(source("BTC/USD"), resume)].into());
         }
         starts
     }
@@ -98,11 +88,8 @@ mod tests {
             let segment = starts.start_segment_for(&source("BTC/USD"), id);
             assert!(segment <= id / 10 && segment + 2 >= id / 10, "{id}: {segment}");
         }
-        assert_eq!(
-            starts.start_segment_for(&source("ETH/USD"), 5),
-            9,
-            "no indexed segment has a trade of this source"
-        );
+        let unseen = starts.start_segment_for(&source("ETH/USD"), 5);
+        assert_eq!(unseen, 9, "no indexed segment has a trade of this source");
     }
 
     #[test]

@@ -59,10 +59,8 @@ impl LogSummary {
         match event {
             FeedEvent::Trade(trade, _) => {
                 let seen = TradeMark { id: trade.id, at_us: trade.at_us };
-                let resume = self
-                    .resume
-                    .entry(trade.source.clone())
-                    .or_insert(ResumePoint { last: seen, missing: Vec::new() });
+                let first = ResumePoint { last: seen, missing: Vec::new() };
+                let resume = self.resume.entry(trade.source.clone()).or_insert(first);
                 if seen.id > resume.last.id {
                     resume.last = seen;
                 }

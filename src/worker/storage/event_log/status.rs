@@ -7,13 +7,15 @@ use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
+use tracing::{error, info, warn};
 
 /// A sync that takes longer than this marks the disk as slow.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
 /// How full the event log is, measured by the slowest consumer's unacknowledged bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FillLevel {
+    #[default]
     Ok,
     Above70,
     Above90,
@@ -41,15 +43,13 @@ pub struct EventLogStatus {
     pub disk: DiskState,
     /// Syncs that succeeded since start.
     pub syncs: u64,
-    pub synced_at: Option<BootTime>,
     pub end: LogOffset,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Status {
     pub disk: DiskState,
     pub syncs: u64,
-    pub synced_at: Option<BootTime>,
     /// When the oldest pending sync was requested.
     pub sync_pending_since: Option<BootTime>,
     /// The level that was last logged.
@@ -69,15 +69,8 @@ impl EventLog {
             known => known,
         };
         let bytes_max = self.inner.settings.bytes_max;
-        EventLogStatus {
-            waiting_bytes,
-            bytes_max,
-            level: FillLevel::of(waiting_bytes, bytes_max),
-            disk,
-            syncs: status.syncs,
-            synced_at: status.synced_at,
-            end,
-        }
+        let level = FillLevel::of(waiting_bytes, bytes_max);
+        EventLogStatus { waiting_bytes, bytes_max, level, disk, syncs: status.syncs, end }
     }
 
     /// Returns, by consumer, the bytes that were skipped since the start because it was too far behind.
@@ -97,12 +90,9 @@ impl Inner {
     pub(super) fn record_sync_success(&self, begun: BootTime) {
         let now = self.clock.boot();
         let state = if now - begun > SLOW_SYNC { DiskState::Slow } else { DiskState::Ok };
-        {
-            let mut status = lock(&self.status);
-            status.syncs += 1;
-            status.synced_at = Some(now);
-            status.sync_pending_since = None;
-        }
+        let mut status = lock(&self.status);
+        (status.syncs, status.sync_pending_since) = (status.syncs + 1, None);
+        drop(status);
         self.set_disk_state(state, None);
     }
 
@@ -113,12 +103,10 @@ impl Inner {
         }
         let error = error.map(|error| error as &dyn std::error::Error);
         match state {
-            DiskState::Ok => tracing::info!("the event log's disk accepts writes again"),
-            DiskState::Slow => tracing::warn!("the event log's disk is slow"),
-            DiskState::Full => {
-                tracing::error!(error, "no space for the event log; ingestion waits");
-            }
-            DiskState::Failed => tracing::error!(error, "the event log's disk failed"),
+            DiskState::Ok => info!("the event log's disk accepts writes again"),
+            DiskState::Slow => warn!("the event log's disk is slow"),
+            DiskState::Full => error!(error, "no space for the event log; ingestion waits"),
+            DiskState::Failed => error!(error, "the event log's disk failed"),
         }
     }
 
@@ -135,22 +123,15 @@ impl Inner {
         let last = summary.acknowledged.iter().min_by_key(|(_, at)| **at);
         let held_by = last.map(|(name, _)| name.as_str());
         match level {
-            FillLevel::Ok => {
-                tracing::info!(waiting_bytes, bytes_max, "the event log is below 70 % again")
-            }
+            FillLevel::Ok => info!(waiting_bytes, bytes_max, "the event log is below 70 % again"),
             FillLevel::Above70 => {
-                tracing::warn!(waiting_bytes, bytes_max, held_by, "the event log is above 70 %")
+                warn!(waiting_bytes, bytes_max, held_by, "the event log is above 70 %")
             }
             FillLevel::Above90 => {
-                tracing::error!(waiting_bytes, bytes_max, held_by, "the event log is above 90 %")
+                error!(waiting_bytes, bytes_max, held_by, "the event log is above 90 %")
             }
             FillLevel::Full => {
-                tracing::error!(
-                    waiting_bytes,
-                    bytes_max,
-                    held_by,
-                    "the event log is full; ingestion waits"
-                )
+                error!(waiting_bytes, bytes_max, held_by, "the event log is full; ingestion waits")
             }
         }
     }

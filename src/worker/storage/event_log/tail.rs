@@ -38,10 +38,8 @@ impl EventLog {
         let (first, wanted) =
             (self.first_segment(), lock(&self.inner.segment_starts).start_segment_for_time(at_us));
         let at = LogOffset { segment: wanted.unwrap_or(0).max(first), offset: 0 };
-        (
-            TradeTail { log: self.clone(), at },
-            first == 0 || wanted.is_some_and(|segment| segment >= first),
-        )
+        let reaches_back = first == 0 || wanted.is_some_and(|segment| segment >= first);
+        (TradeTail { log: self.clone(), at }, reaches_back)
     }
 }
 

@@ -7,8 +7,7 @@ use cryptorun_platform::spawn::TokioSpawn;
 use proptest::prelude::*;
 
 use super::*;
-use crate::ingest::feed::FeedGap;
-use crate::ingest::feed::{BookGap, Via};
+use crate::ingest::feed::{BookGap, FeedGap, Via};
 use crate::ingest::model::IdRange;
 use crate::ingest::sequence::{MissingIds, TradeMark};
 use crate::ingest::test_util::{source, symbol, trade};
@@ -21,13 +20,39 @@ fn settings() -> EventLogSettings {
     EventLogSettings { segment_bytes: 4096, retention: Duration::ZERO, ..usual }
 }
 
-fn open(disk: &SimDisk, settings: EventLogSettings) -> Result<EventLog, EventLogError> {
+fn open(disk: &SimDisk, settings: EventLogSettings) -> EventLog {
     let driver: MakeDriver = Arc::new(|| WriterMode::Task {
         spawn: Arc::new(TokioSpawn),
         sync_delay: Arc::new(|| Duration::from_millis(1)),
     });
     let clock = Arc::new(ManualClock::new(WallTime(0)));
-    EventLog::open(clock, Arc::new(disk.clone()), settings, driver)
+    EventLog::open(clock, Arc::new(disk.clone()), settings, driver).expect("the log opens")
+}
+
+/// Returns a new log with its disk and the consumer `warm/global`.
+fn new_log(settings: EventLogSettings) -> (SimDisk, EventLog, Consumer) {
+    let disk = SimDisk::new();
+    let log = open(&disk, settings);
+    let consumer = log.consumer("warm/global").expect("a name");
+    (disk, log, consumer)
+}
+
+fn reopen_after_power_loss(disk: &SimDisk, settings: EventLogSettings) -> EventLog {
+    disk.crash(Keep::Nothing);
+    open(&disk.restarted(), settings)
+}
+
+fn poll(consumer: &mut Consumer) -> Vec<LoggedEvent> {
+    consumer.poll(UNLIMITED_BYTES).expect("a read")
+}
+
+fn read_to_end(consumer: &mut Consumer) -> Vec<u64> {
+    let reads = std::iter::repeat_with(|| poll(consumer)).take_while(|it| !it.is_empty());
+    reads.flat_map(|it| ids(&it)).collect()
+}
+
+fn unacknowledged(log: &EventLog, consumer: &str) -> Vec<u64> {
+    ids(&poll(&mut log.consumer(consumer).expect("a name")))
 }
 
 fn trades(ids: impl IntoIterator<Item = u64>) -> Vec<FeedEvent> {
@@ -44,26 +69,23 @@ fn ids(logged: &[LoggedEvent]) -> Vec<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn events_are_readable_in_order_until_acknowledged() {
-    let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (_, event_log, mut consumer) = new_log(settings());
     event_log.append(&trades(0..10)).await.expect("stored");
     let logged = consumer.next(UNLIMITED_BYTES).await.expect("events");
     assert_eq!(ids(&logged), (0..10).collect::<Vec<_>>());
-    assert_eq!(consumer.poll(UNLIMITED_BYTES).expect("a read"), []);
+    assert_eq!(poll(&mut consumer), []);
     consumer.acknowledge(logged[3].next);
     consumer.rewind();
-    assert_eq!(ids(&consumer.poll(UNLIMITED_BYTES).expect("a read")), [4, 5, 6, 7, 8, 9]);
+    assert_eq!(ids(&poll(&mut consumer)), [4, 5, 6, 7, 8, 9]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn complete_after_returns_an_id_whose_successor_is_retained() {
-    let event_log = open(&SimDisk::new(), settings()).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (_, event_log, mut consumer) = new_log(settings());
     assert!(event_log.complete_after().expect("a read").is_empty());
     for first in (0..600).step_by(10) {
         event_log.append(&trades(first..first + 10)).await.expect("stored");
-        let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+        let logged = poll(&mut consumer);
         consumer.acknowledge(logged.last().expect("events").next);
     }
     let behind = event_log.complete_after().expect("a read")[&source()];
@@ -74,9 +96,7 @@ async fn complete_after_returns_an_id_whose_successor_is_retained() {
 
 #[tokio::test(start_paused = true)]
 async fn append_wakes_a_waiting_consumer() {
-    let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (_, event_log, mut consumer) = new_log(settings());
     let waiting = tokio::spawn(async move { consumer.next(UNLIMITED_BYTES).await });
     tokio::task::yield_now().await;
     event_log.append(&trades([7])).await.expect("stored");
@@ -85,56 +105,41 @@ async fn append_wakes_a_waiting_consumer() {
 
 #[tokio::test(start_paused = true)]
 async fn completed_appends_survive_a_power_loss() {
-    let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (disk, event_log, mut consumer) = new_log(settings());
     event_log.append(&trades(0..200)).await.expect("stored");
-    let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+    let logged = poll(&mut consumer);
     consumer.acknowledge(logged[49].next);
     event_log.append(&trades(200..210)).await.expect("stored, and the acknowledgement with it");
-    disk.crash(Keep::Nothing);
-
-    let event_log = open(&disk.restarted(), settings()).expect("it recovers");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
-    assert_eq!(
-        ids(&consumer.poll(UNLIMITED_BYTES).expect("a read")),
-        (50..210).collect::<Vec<_>>()
-    );
+    let event_log = reopen_after_power_loss(&disk, settings());
+    assert_eq!(unacknowledged(&event_log, "warm/global"), (50..210).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
 async fn log_is_readable_after_crash_between_deletion_and_acknowledgement_sync() {
-    let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (disk, event_log, mut consumer) = new_log(settings());
     event_log.append(&trades(0..200)).await.expect("stored");
-    let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+    let logged = poll(&mut consumer);
     consumer.acknowledge(logged[179].next);
     assert!(event_log.inner.log().first_segment() > 0, "nothing was deleted");
-    disk.crash(Keep::Nothing);
-
-    let event_log = open(&disk.restarted(), settings()).expect("it recovers");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
-    let left = ids(&consumer.poll(UNLIMITED_BYTES).expect("a read"));
+    let event_log = reopen_after_power_loss(&disk, settings());
+    let left = unacknowledged(&event_log, "warm/global");
     assert!(left[0] <= 180, "{left:?}");
     assert_eq!(left, (left[0]..200).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
 async fn segments_are_deleted_once_every_consumer_has_acknowledged_them() {
-    let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
-    let mut fast = event_log.consumer("warm/global").expect("a name");
+    let (disk, event_log, mut fast) = new_log(settings());
     let mut slow = event_log.consumer("warm/eu").expect("a name");
     for first in (0..1_000).step_by(20) {
         event_log.append(&trades(first..first + 20)).await.expect("stored");
     }
     let before = event_log.status().waiting_bytes;
 
-    let logged = fast.poll(UNLIMITED_BYTES).expect("a read");
+    let logged = poll(&mut fast);
     fast.acknowledge(logged[999].next);
     assert_eq!(event_log.inner.log().first_segment(), 0, "the other still needs them");
-    let logged = slow.poll(UNLIMITED_BYTES).expect("a read");
+    let logged = poll(&mut slow);
     slow.acknowledge(logged[499].next);
     assert!(event_log.inner.log().first_segment() > 5);
     let halfway = event_log.status().waiting_bytes;
@@ -144,19 +149,17 @@ async fn segments_are_deleted_once_every_consumer_has_acknowledged_them() {
 
     // A feed's resume point survives the deletion of old segments.
     event_log.append(&trades(1_000..1_001)).await.expect("stored");
-    disk.crash(Keep::Nothing);
-    let event_log = open(&disk.restarted(), settings()).expect("it recovers");
+    let event_log = reopen_after_power_loss(&disk, settings());
     let resume = &event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")];
     assert_eq!(resume.last, TradeMark { id: 1_000, at_us: 1_000_000_000 });
 }
 
 #[tokio::test(start_paused = true)]
 async fn backlog_is_reported_per_consumer() {
-    let event_log = open(&SimDisk::new(), settings()).expect("a new event log");
-    let mut quick = event_log.consumer("warm/global").expect("a name");
+    let (_, event_log, mut quick) = new_log(settings());
     let _slow = event_log.consumer("warm/vacant").expect("a name");
     event_log.append(&trades(0..200)).await.expect("stored");
-    let logged = quick.poll(UNLIMITED_BYTES).expect("a read");
+    let logged = poll(&mut quick);
     quick.acknowledge(logged[199].next);
     let needs = event_log.backlog_bytes();
     assert!(needs["warm/global"] < 4096, "{needs:?}");
@@ -166,49 +169,40 @@ async fn backlog_is_reported_per_consumer() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_consumer_does_not_block_the_others() {
-    let disk = SimDisk::new();
     let bounded = EventLogSettings { bytes_max: 40_000, ..settings() };
-    let event_log = open(&disk, bounded.clone()).expect("a new event log");
-    let mut quick = event_log.consumer("warm/global").expect("a name");
+    let (disk, event_log, mut quick) = new_log(bounded.clone());
     let mut vacant = event_log.consumer("warm/vacant").expect("a name");
     let mut read = Vec::new();
     for id in 0..3_000 {
         event_log.append(&trades([id])).await.expect("stored");
-        let logged = quick.poll(UNLIMITED_BYTES).expect("a read");
+        let logged = poll(&mut quick);
         read.extend(ids(&logged));
         quick.acknowledge(logged.last().expect("an event").next);
     }
     assert_eq!(read, (0..3_000).collect::<Vec<_>>(), "a consumer that keeps up misses nothing");
-    let left = ids(&vacant.poll(UNLIMITED_BYTES).expect("a read"));
+    let left = ids(&poll(&mut vacant));
     assert!(left[0] > 1_000, "{}", left[0]);
     assert_eq!(left, (left[0]..3_000).collect::<Vec<_>>(), "no event is missing after the skip");
     drop(event_log);
-    disk.crash(Keep::Nothing);
-
-    let event_log = open(&disk.restarted(), bounded).expect("it recovers");
-    let mut vacant = event_log.consumer("warm/vacant").expect("a name");
-    assert_eq!(ids(&vacant.poll(UNLIMITED_BYTES).expect("a read")), left);
+    let event_log = reopen_after_power_loss(&disk, bounded);
+    assert_eq!(unacknowledged(&event_log, "warm/vacant"), left);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_open_gaps_are_restored_after_a_crash() {
     let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
+    let event_log = open(&disk, settings());
     let gap = |first, last| FeedGap::Trades(IdRange { first, last });
     let opened = |gap| FeedEvent::GapOpened { source: source(), gap };
     let closed = |gap| FeedEvent::GapClosed { source: source(), gap };
     event_log.append(&trades([1])).await.expect("stored");
-    event_log
-        .append(&[opened(gap(2, 4)), opened(FeedGap::Book(BookGap::Crossed))])
-        .await
-        .expect("stored");
+    let crossed = FeedGap::Book(BookGap::Crossed);
+    event_log.append(&[opened(gap(2, 4)), opened(crossed)]).await.expect("stored");
     event_log.append(&trades([5])).await.expect("stored");
     event_log.append(&[opened(gap(6, 6))]).await.expect("stored");
     event_log.append(&trades([7, 3, 6])).await.expect("stored");
     event_log.append(&[closed(gap(6, 6))]).await.expect("stored");
-    disk.crash(Keep::Nothing);
-
-    let event_log = open(&disk.restarted(), settings()).expect("it recovers");
+    let event_log = reopen_after_power_loss(&disk, settings());
     let resume = event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")].clone();
     let missing = MissingIds { ids: IdRange { first: 2, last: 4 }, since_us: 1_000_000 };
     let last = TradeMark { id: 7, at_us: 7_000_000 };
@@ -217,10 +211,8 @@ async fn only_open_gaps_are_restored_after_a_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn append_waits_at_the_size_limit_without_dropping_events() {
-    let disk = SimDisk::new();
     let bounded = EventLogSettings { bytes_max: 40_000, ..settings() };
-    let event_log = open(&disk, bounded).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (_, event_log, mut consumer) = new_log(bounded);
     let appended = Arc::new(AtomicU64::new(0));
     let feeding = {
         let (event_log, appended) = (event_log.clone(), appended.clone());
@@ -232,15 +224,12 @@ async fn append_waits_at_the_size_limit_without_dropping_events() {
         })
     };
     let mut levels = vec![event_log.status().level];
-    let full = async {
-        while levels.last() != Some(&FillLevel::Full) {
-            tokio::time::sleep(Duration::from_millis(1)).await; // The clock is paused.
-            if levels.last() != Some(&event_log.status().level) {
-                levels.push(event_log.status().level);
-            }
+    while levels.last() != Some(&FillLevel::Full) {
+        tokio::time::sleep(Duration::from_millis(1)).await; // The clock is paused.
+        if levels.last() != Some(&event_log.status().level) {
+            levels.push(event_log.status().level);
         }
-    };
-    full.await;
+    }
     assert_eq!(levels, [FillLevel::Ok, FillLevel::Above70, FillLevel::Above90, FillLevel::Full]);
     let stuck_at = appended.load(Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -260,15 +249,11 @@ async fn append_waits_at_the_size_limit_without_dropping_events() {
 
 #[tokio::test(start_paused = true)]
 async fn full_disk_is_reported_and_append_waits_for_space() {
-    let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (disk, event_log, mut consumer) = new_log(settings());
     event_log.append(&trades(0..20)).await.expect("stored");
     disk.set_capacity(Some(0));
-    let feeding = {
-        let event_log = event_log.clone();
-        tokio::spawn(async move { event_log.append(&trades(20..400)).await })
-    };
+    let log = event_log.clone();
+    let feeding = tokio::spawn(async move { log.append(&trades(20..400)).await });
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(event_log.status().disk, DiskState::Full);
     assert!(!feeding.is_finished());
@@ -281,14 +266,7 @@ async fn full_disk_is_reported_and_append_waits_for_space() {
     assert_eq!(event_log.status().disk, DiskState::Ok);
     event_log.probe_disk().await.expect("the disk accepts writes");
     consumer.rewind();
-    let mut all = Vec::new();
-    loop {
-        let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
-        if logged.is_empty() {
-            break;
-        }
-        all.extend(ids(&logged));
-    }
+    let mut all = read_to_end(&mut consumer);
     all.sort_unstable();
     all.dedup(); // The batch in flight may be stored twice.
     assert_eq!(all, (0..400).collect::<Vec<_>>());
@@ -297,7 +275,7 @@ async fn full_disk_is_reported_and_append_waits_for_space() {
 #[tokio::test(start_paused = true)]
 async fn disk_error_other_than_full_is_fatal() {
     let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
+    let event_log = open(&disk, settings());
     disk.fail_after(0, DiskFault::Io);
     assert!(matches!(event_log.append(&trades([1])).await, Err(EventLogError::Failed(_))));
     assert_eq!(event_log.status().disk, DiskState::Failed);
@@ -305,33 +283,28 @@ async fn disk_error_other_than_full_is_fatal() {
 
 #[tokio::test(start_paused = true)]
 async fn disk_probes_count_as_syncs_and_are_hidden_from_consumers() {
-    let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (_, event_log, mut consumer) = new_log(settings());
     for _ in 0..5 {
         event_log.probe_disk().await.expect("stored");
     }
     assert_eq!(event_log.status().syncs, 5);
-    assert_eq!(consumer.poll(UNLIMITED_BYTES).expect("a read"), []);
+    assert_eq!(poll(&mut consumer), []);
     assert!(matches!(event_log.consumer(""), Err(EventLogError::Name)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn feed_is_appended_until_it_ends() {
     let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
+    let event_log = open(&disk, settings());
     let (sender, mut events) = mpsc::channel(4);
-    let filling = {
-        let event_log = event_log.clone();
-        tokio::spawn(async move { append_feed(&event_log, &mut events, |_, _| {}).await })
-    };
+    let log = event_log.clone();
+    let filling = tokio::spawn(async move { append_feed(&log, &mut events, |_, _| {}).await });
     for event in trades(0..50) {
         sender.send(event).await.expect("the event is sent");
     }
     drop(sender);
     filling.await.expect("a task").expect("stored");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
-    assert_eq!(ids(&consumer.poll(UNLIMITED_BYTES).expect("a read")), (0..50).collect::<Vec<_>>());
+    assert_eq!(unacknowledged(&event_log, "warm/global"), (0..50).collect::<Vec<_>>());
 }
 
 /// Environment variable with the folder that the child process appends to until it is killed.
@@ -365,12 +338,9 @@ fn completed_appends_survive_a_killed_process() {
 
     let dir = tempfile::tempdir().expect("a folder");
     let this = std::env::current_exe().expect("this program");
+    let test = "storage::event_log::tests::a_child_that_appends_until_it_is_killed";
     let mut child = Command::new(this)
-        .args([
-            "--exact",
-            "storage::event_log::tests::a_child_that_appends_until_it_is_killed",
-            "--nocapture",
-        ])
+        .args(["--exact", test, "--nocapture"])
         .env(CHILD_DIR_ENV, dir.path())
         .stdout(Stdio::piped())
         .spawn()
@@ -389,14 +359,7 @@ fn completed_appends_survive_a_killed_process() {
     assert!(stored >= 500, "the child stopped early");
 
     let mut consumer = open_on_real_disk(dir.path()).consumer("warm/global").expect("a name");
-    let mut found = Vec::new();
-    loop {
-        let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
-        if logged.is_empty() {
-            break;
-        }
-        found.extend(ids(&logged));
-    }
+    let found = read_to_end(&mut consumer);
     assert!(found.len() as u64 >= stored, "{} of {stored} are there", found.len());
     assert_eq!(found, (0..found.len() as u64).collect::<Vec<_>>());
 }
@@ -411,16 +374,13 @@ fn record_encoding_matches_golden_bytes() {
         format!("{:02x} {hex}", codec::kind_of(event, true).unwrap())
     };
     let ids = IdRange { first: 2, last: 3 };
-    let source = source();
+    let (source, crossed) = (source(), FeedGap::Book(BookGap::Crossed));
     assert_eq!(
         [
             shown(&FeedEvent::Trade(trade(1), Via::Log)),
             shown(&FeedEvent::Watermark { source: source.clone(), at_us: 258 }),
             shown(&FeedEvent::GapOpened { source: source.clone(), gap: FeedGap::Trades(ids) }),
-            shown(&FeedEvent::GapClosed {
-                source: source.clone(),
-                gap: FeedGap::Book(BookGap::Crossed)
-            }),
+            shown(&FeedEvent::GapClosed { source: source.clone(), gap: crossed }),
             shown(&FeedEvent::GapLost { source, ids }),
             shown(&FeedEvent::Trade(trade(1), Via::Region("eu".into()))),
         ],
@@ -496,7 +456,7 @@ proptest! {
             .expect("a runtime");
         runtime.block_on(async {
             let disk = SimDisk::new();
-            let queue = open(&disk, settings()).expect("a new event log");
+            let queue = open(&disk, settings());
             let mut next = 0;
             for count in &batches {
                 queue.append(&trades(next..next + count)).await.expect("stored");
@@ -509,9 +469,8 @@ proptest! {
             )
             .await;
             disk.crash(Keep::Sectors { seed: kept });
-            let queue = open(&disk.restarted(), settings()).expect("it recovers");
-            let mut consumer = queue.consumer("warm/global").expect("a name");
-            let found = ids(&consumer.poll(UNLIMITED_BYTES).expect("a read"));
+            let queue = open(&disk.restarted(), settings());
+            let found = unacknowledged(&queue, "warm/global");
             assert!(found.len() as u64 >= next, "{} of {next} are there", found.len());
             assert_eq!(found, (0..found.len() as u64).collect::<Vec<_>>());
         });
@@ -520,28 +479,23 @@ proptest! {
 
 #[tokio::test(start_paused = true)]
 async fn acknowledged_trades_are_retained_and_can_be_found_by_id() {
-    let disk = SimDisk::new();
     let kept = EventLogSettings { retention: DEFAULT_RETENTION, ..settings() };
-    let event_log = open(&disk, kept.clone()).expect("a new event log");
-    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let (disk, event_log, mut consumer) = new_log(kept.clone());
     for id in 0..500 {
         // Trade 150 arrives late, after trade 300.
         let ids = if id == 300 { vec![300, 150] } else { vec![id] };
         event_log.append(&trades(ids.into_iter().filter(|_| id != 150))).await.expect("stored");
     }
-    let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+    let logged = poll(&mut consumer);
     consumer.acknowledge(logged.last().expect("events").next);
     assert_eq!(event_log.inner.log().first_segment(), 0, "it is not a day old");
     event_log.append(&trades([500])).await.expect("stored, and the acknowledgement with it");
-    disk.crash(Keep::Nothing);
-
-    let event_log = open(&disk.restarted(), kept).expect("it recovers");
+    let event_log = reopen_after_power_loss(&disk, kept);
     for wanted in [0, 7, 149, 299, 499] {
         let at = event_log.start_offset_for(&source(), wanted);
         let (events, _) = event_log.read(at).expect("a read");
-        let found = events
-            .iter()
-            .position(|event| matches!(event, FeedEvent::Trade(trade, _) if trade.id == wanted));
+        let is_wanted = |it: &FeedEvent| matches!(it, FeedEvent::Trade(it, _) if it.id == wanted);
+        let found = events.iter().position(is_wanted);
         assert!(found.is_some_and(|before| before < 100), "{wanted} is {found:?} trades behind");
     }
 }
@@ -549,7 +503,7 @@ async fn acknowledged_trades_are_retained_and_can_be_found_by_id() {
 #[tokio::test(start_paused = true)]
 async fn provenance_is_stored_only_once_enabled() {
     let disk = SimDisk::new();
-    let event_log = open(&disk, settings()).expect("a new event log");
+    let event_log = open(&disk, settings());
     let provenances = [Via::Feed, Via::History, Via::Region("eu-west-1".into()), Via::Log];
     let events = |first: u64| {
         let one = |(id, via): (u64, &Via)| FeedEvent::Trade(trade(id), via.clone());

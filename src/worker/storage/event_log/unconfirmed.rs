@@ -40,16 +40,14 @@ impl Unconfirmed {
                 !ids.is_empty()
             });
         }
-        std::iter::from_fn(|| self.runs.pop_front_if(|(_, ids)| ids.is_empty()))
-            .last()
-            .map(|it| it.0)
+        let removed = std::iter::from_fn(|| self.runs.pop_front_if(|(_, ids)| ids.is_empty()));
+        removed.last().map(|it| it.0)
     }
 
     /// Drops the leading runs that are too old, and returns the end offset of the last one dropped.
     pub fn drop_too_old(&mut self, is_too_old: impl Fn(LogOffset) -> bool) -> Option<LogOffset> {
-        std::iter::from_fn(|| self.runs.pop_front_if(|(end, _)| is_too_old(*end)))
-            .last()
-            .map(|it| it.0)
+        let removed = std::iter::from_fn(|| self.runs.pop_front_if(|(end, _)| is_too_old(*end)));
+        removed.last().map(|it| it.0)
     }
 }
 

@@ -40,16 +40,17 @@ use cryptorun_core::model::report::{Fork, Sealed};
 use cryptorun_core::model::scope::{Epoch, ScopeId};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::segments::NoSpace;
-use std::future::Future;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{oneshot, watch};
 
 /// Holds a day of batches, and can be zeroed in milliseconds.
@@ -182,16 +183,12 @@ impl Sink {
     }
 
     /// Returns the wall-clock times of the first and last visible write under `token`.
-    pub fn visible_period(
-        &self,
-        token: Token,
-    ) -> Option<(cryptorun_core::types::time::WallTime, cryptorun_core::types::time::WallTime)>
-    {
+    pub fn visible_period(&self, token: Token) -> Option<(WallTime, WallTime)> {
         self.0.log.with_journal(|journal| journal.visible_period(token))
     }
 
     /// Returns the time of the last visible local write under any token.
-    pub fn last_visible(&self) -> Option<cryptorun_core::types::time::WallTime> {
+    pub fn last_visible(&self) -> Option<WallTime> {
         self.0.log.with_journal(|journal| journal.last_visible())
     }
 
@@ -205,10 +202,9 @@ impl Sink {
         make: impl FnOnce(Position) -> R + Send + 'static,
         is_lease_valid: LeaseCheck,
     ) -> Result<ChainEntry, SinkError> {
-        self.run_to_completion(
-            |inner| async move { inner.write(token, make, &is_lease_valid).await },
-        )
-        .await
+        let write =
+            move |inner: Arc<Inner>| async move { inner.write(token, make, &is_lease_valid).await };
+        self.run_to_completion(write).await
     }
 
     /// Saves a record that the holder could not write before its lease ended. It becomes a fork at the chain's end,
@@ -330,19 +326,12 @@ impl Sink {
         }
         if let Some(entries) = self.0.log.entries_after(after.seq) {
             let mut size = 0;
-            let fits = |entry: &ChainEntry| {
-                size += entry.bytes.len();
-                size <= bytes_max || size == entry.bytes.len()
+            let fits = |record: &Bytes| {
+                size += record.len();
+                size <= bytes_max || size == record.len()
             };
             return Ok(Some(
-                entries
-                    .into_iter()
-                    .take_while({
-                        let mut fits = fits;
-                        move |entry| fits(entry)
-                    })
-                    .map(|entry| entry.bytes)
-                    .collect(),
+                entries.into_iter().map(|entry| entry.bytes).take_while(fits).collect(),
             ));
         }
         let read = move |store: &mut dyn Store| store.records(after.seq, end.seq, bytes_max);
@@ -387,11 +376,9 @@ impl Sink {
     /// Marks the data as degraded, or clears the mark if given `None`. The mark stays while the store rejects records.
     pub fn set_degraded(&self, why: Option<String>) {
         let why = why.or_else(|| self.0.store_error());
-        self.0.view.send_if_modified(|view| {
-            let changed = view.degraded != why;
-            view.degraded = why;
-            changed
-        });
+        self.0
+            .view
+            .send_if_modified(|view| std::mem::replace(&mut view.degraded, why) != view.degraded);
     }
 
     /// Clears the degraded mark if `why` is its current reason.
@@ -486,14 +473,13 @@ impl Inner {
     async fn withdraw_late_record(&self, gate: &mut GateState) -> Result<(), SinkError> {
         let GateState { forks, late_record } = gate;
         let Some(entry) = late_record else { return Ok(()) };
-        let (token, seq) = (entry.header.token, entry.position.seq);
-        let rows = u64::from(entry.header.rows);
+        let (header, token, seq) = (entry.header, entry.header.token, entry.position.seq);
         let disk = self.platform.disk.as_ref();
         forks.save(disk, token, std::slice::from_ref(&entry.bytes)).map_err(SinkError::Fork)?;
         self.log.cut(seq - 1).await?;
         *late_record = None;
-        self.journal_rejection(token, seq, rows, Fate::Fenced);
-        self.journal_rejection(token, seq, rows, Fate::Forked);
+        self.journal_rejection(token, seq, header.rows.into(), Fate::Fenced);
+        self.journal_rejection(token, seq, header.rows.into(), Fate::Forked);
         self.update_view(Some(forks));
         Ok(())
     }
@@ -544,14 +530,11 @@ impl Inner {
     ) -> Result<usize, SinkError> {
         let _gate = self.lock_gate().await?;
         let current = self.log.fence();
-        match token.cmp(&current) {
-            std::cmp::Ordering::Less => {
-                return Err(SinkError::Fenced { presented: token, current });
-            }
-            std::cmp::Ordering::Greater => {
-                return Err(SinkError::NotGranted { presented: token, current });
-            }
-            std::cmp::Ordering::Equal => {}
+        if token < current {
+            return Err(SinkError::Fenced { presented: token, current });
+        }
+        if token > current {
+            return Err(SinkError::NotGranted { presented: token, current });
         }
         let fits = |bytes: &Bytes| decode_header(bytes).is_ok_and(|h| h.seq() <= to.seq);
         let taken: Vec<_> =
@@ -618,17 +601,13 @@ impl Inner {
     async fn publish(&self, entries: &[ChainEntry]) -> Result<(), SinkError> {
         self.log.publish(entries, self.now());
         let records: Vec<_> = entries.iter().map(|e| (e.bytes.clone(), e.position.hash)).collect();
-        match self.store_error() {
-            Some(_) => self.catch_up().await,
-            None => {
-                self.change_store(move |store| {
-                    Ok(records
-                        .iter()
-                        .try_for_each(|(bytes, hash)| store.apply(bytes, *hash).map(drop))?)
-                })
-                .await
-            }
+        if self.store_error().is_some() {
+            return self.catch_up().await;
         }
+        let apply = move |store: &mut dyn Store| {
+            Ok(records.iter().try_for_each(|(bytes, hash)| store.apply(bytes, *hash).map(drop))?)
+        };
+        self.change_store(apply).await
     }
 
     /// Deletes old log segments whose records are durable in the store.
@@ -657,13 +636,13 @@ impl Inner {
     }
 
     fn store_error(&self) -> Option<String> {
-        self.store_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.store_error).clone()
     }
 
     async fn cut(&self, forks: &mut ForkStore, to: u64) -> Result<(), SinkError> {
         self.log.position_at(to).ok_or(SinkError::CutTooDeep { to })?;
         let gone = self.log.entries_after(to).ok_or(SinkError::CutTooDeep { to })?;
-        let mut by_token: std::collections::BTreeMap<Token, Vec<&ChainEntry>> = Default::default();
+        let mut by_token: BTreeMap<Token, Vec<&ChainEntry>> = BTreeMap::new();
         gone.iter().for_each(|entry| by_token.entry(entry.header.token).or_default().push(entry));
         let at = self.now();
         for (token, entries) in by_token {
@@ -729,14 +708,8 @@ impl Inner {
     }
 
     fn journal_rejection(&self, token: Token, seq: u64, rows: u64, fate: Fate) {
-        self.log.add_journal_entry(JournalEntry {
-            token,
-            fate,
-            from_seq: seq,
-            to_seq: seq,
-            rows,
-            at: self.now(),
-        });
+        let (from_seq, to_seq, at) = (seq, seq, self.now());
+        self.log.add_journal_entry(JournalEntry { token, fate, from_seq, to_seq, rows, at });
         if fate == Fate::Fenced {
             self.view.send_modify(|view| view.rejected_writes += 1);
             tracing::warn!(scope = %self.scope, %token, seq, rows, "write rejected");
@@ -779,9 +752,7 @@ impl Inner {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, SinkError> {
-        let (reply, answer) = oneshot::channel();
-        self.platform.spawn.blocking(Box::new(move || drop(reply.send(work())))).await;
-        answer.await.map_err(|_| SinkError::Stopped)
+        crate::run_blocking(&*self.platform.spawn, work).await.ok_or(SinkError::Stopped)
     }
 }
 

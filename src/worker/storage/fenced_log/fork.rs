@@ -9,7 +9,7 @@
 //!
 //! Merging a fork does not delete it.
 
-use crate::storage::fenced_log::record::{self, BatchKind, FieldReader, RecordError};
+use crate::storage::fenced_log::record::{self, BatchKind, FieldReader, LogFileError};
 use crate::storage::findings::{Findings, StoredPart};
 use bytes::Bytes;
 use cryptorun_core::model::report::Fork;
@@ -232,33 +232,14 @@ fn encode_fork_file(token: Token, records: &[Bytes]) -> Vec<u8> {
         out.extend(u32::try_from(record.len()).unwrap_or(u32::MAX).to_le_bytes());
         out.extend(record.iter());
     }
-    let crc = crc32c::crc32c(&out);
-    out.extend(crc.to_le_bytes());
-    out
+    record::with_checksum(out)
 }
 
-/// An error in decoding a fork file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ForkError {
-    #[error("it has an invalid header")]
-    Magic,
-    #[error("its checksum is wrong")]
-    Checksum,
-    #[error(transparent)]
-    Record(#[from] RecordError),
-}
-
-pub(crate) fn decode_fork_file(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), ForkError> {
+pub(crate) fn decode_fork_file(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), LogFileError> {
     let bytes = match bytes.split_first_chunk() {
-        Some((MAGIC, _)) => {
-            let (bytes, crc) = bytes.split_last_chunk().ok_or(ForkError::Checksum)?;
-            if crc32c::crc32c(bytes) != u32::from_le_bytes(*crc) {
-                return Err(ForkError::Checksum);
-            }
-            bytes
-        }
+        Some((MAGIC, _)) => record::strip_checksum(bytes)?,
         Some((MAGIC_1, _)) => bytes,
-        _ => return Err(ForkError::Magic),
+        _ => return Err(LogFileError::Magic),
     };
     let mut take = FieldReader { bytes, at: MAGIC.len() };
     let token = take.token()?;
@@ -273,23 +254,18 @@ pub(crate) fn decode_fork_file(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), Fork
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::fenced_log::fence::tests::{epoch_of, token};
     use crate::tiers::warm::batch::tests::{batch, row};
     use cryptorun_core::model::scope::Tier;
-    use cryptorun_core::types::time::Stamp;
     use cryptorun_platform::disk::SimDisk;
 
-    fn token(epoch: u64) -> Token {
-        Token { incarnation: 0, epoch }
+    fn epoch(epoch: u64, start: u64) -> Epoch {
+        epoch_of(epoch, "us-east-1", Position { seq: start, ..Position::START })
     }
 
-    fn epoch(epoch: u64, start: u64) -> Epoch {
-        Epoch {
-            token: token(epoch),
-            region: RegionName::from("us-east-1"),
-            start: Position { seq: start, ..Position::START },
-            at: Stamp::default(),
-            promotion: None,
-        }
+    fn open_forks(disk: &SimDisk) -> ForkStore {
+        let (scope, region) = (ScopeId::new(Tier::Warm, "global"), "us-west-2".into());
+        ForkStore::open(disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
     }
 
     #[test]
@@ -308,12 +284,7 @@ mod tests {
     #[test]
     fn fork_survives_a_restart_and_saving_twice_adds_nothing() {
         let disk = SimDisk::new();
-        let scope = ScopeId::new(Tier::Warm, "global");
-        let region = RegionName::from("us-west-2");
-        let open = || {
-            ForkStore::open(&disk, Path::new("forks"), &scope, &region, &Findings::default())
-                .unwrap()
-        };
+        let open = || open_forks(&disk);
         let rows = vec![row("BTC/USD", 1, 2), row("ETH/USD", 1, 2)];
         let record = Bytes::from(batch(token(3), Position::START, BatchKind::Data, rows).encode());
         let mut forks = open();
@@ -328,12 +299,7 @@ mod tests {
     #[test]
     fn appending_to_a_long_fork_rewrites_only_its_last_file() {
         let disk = SimDisk::new();
-        let scope = ScopeId::new(Tier::Warm, "global");
-        let region = RegionName::from("us-west-2");
-        let open = || {
-            ForkStore::open(&disk, Path::new("forks"), &scope, &region, &Findings::default())
-                .unwrap()
-        };
+        let open = || open_forks(&disk);
         let mut forks = open();
         let rows: Vec<_> = (0..300).map(|minute| row("BTC/USD", minute, 1)).collect();
         let keep = |forks: &mut ForkStore| {
@@ -359,21 +325,14 @@ mod tests {
         assert_eq!(again.list(), forks.list());
         assert_eq!(again.records(), forks.records());
         keep(&mut again);
-        assert_eq!(
-            (open().list()[0].to_seq, open().isolated_chain()),
-            (42, again.isolated_chain())
-        );
+        assert_eq!(open().list()[0].to_seq, 42);
+        assert_eq!(open().isolated_chain(), again.isolated_chain());
     }
 
     #[test]
     fn isolated_writes_form_one_chain_across_repeated_partitions() {
         let disk = SimDisk::new();
-        let scope = ScopeId::new(Tier::Warm, "global");
-        let region = RegionName::from("us-west-2");
-        let open = || {
-            ForkStore::open(&disk, Path::new("forks"), &scope, &region, &Findings::default())
-                .unwrap()
-        };
+        let open = || open_forks(&disk);
         let mut forks = open();
         assert_eq!(forks.isolated_chain(), (Position::START, false));
         for (turn, kind) in
@@ -383,10 +342,8 @@ mod tests {
             let record = Bytes::from(batch(Token::NONE, end, kind, vec![]).encode());
             forks.save(&disk, Token::NONE, &[record]).unwrap();
             assert_eq!(open().isolated_chain(), forks.isolated_chain());
-            assert_eq!(
-                (forks.isolated_chain().0.seq, forks.isolated_chain().1),
-                (turn, kind != BatchKind::Barrier)
-            );
+            let (end, is_open) = forks.isolated_chain();
+            assert_eq!((end.seq, is_open), (turn, kind != BatchKind::Barrier));
         }
         let [fork] = &open().list()[..] else { panic!("one file") };
         assert_eq!((fork.name.as_str(), fork.is_isolated()), ("warm-global-apart-us-west-2", true));

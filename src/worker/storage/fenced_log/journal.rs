@@ -197,12 +197,9 @@ mod tests {
         let [epoch, fenced] = journal.ranges() else { panic!("{:?}", journal.ranges()) };
         assert_eq!((epoch.from_seq, epoch.to_seq, epoch.rows), (5, 6, 4));
         assert_eq!((fenced.from_seq, fenced.to_seq, fenced.rows), (6, 6, 4));
-        assert_eq!(
-            journal.visible_period(Token { incarnation: 0, epoch: 2 }),
-            Some((WallTime(50), WallTime(60)))
-        );
-        assert!(journal.has_accepted(Token { incarnation: 0, epoch: 2 }, 6));
-        assert!(!journal.has_accepted(Token { incarnation: 0, epoch: 1 }, 6));
+        assert_eq!(journal.visible_period(epoch.token), Some((WallTime(50), WallTime(60))));
+        assert_eq!((epoch.token.epoch, fenced.token.epoch), (2, 1));
+        assert!(journal.has_accepted(epoch.token, 6) && !journal.has_accepted(fenced.token, 6));
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod recovery;
 
 pub use recovery::StoredRecords;
 
+use crate::lock;
 use crate::storage::fenced_log::journal::{JournalEntry, SinkJournal, Timestamp};
 use crate::storage::fenced_log::record::{self, BatchHeader, BatchKind, FieldReader, RecordError};
 use crate::storage::fenced_log::start::LogStart;
@@ -26,10 +27,12 @@ use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Fate;
-use cryptorun_platform::segments::{self, SegmentedLog};
+use cryptorun_platform::segments::{
+    self, LogOffset, SegmentOpenError, SegmentRecord, SegmentedLog,
+};
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 const RECORD: u8 = 1;
@@ -92,7 +95,7 @@ pub struct ChainEntry {
     /// The total number of rows in the chain up to and including this record.
     pub rows: u64,
     /// A log offset at or shortly before the record.
-    pub log_offset: segments::LogOffset,
+    pub log_offset: LogOffset,
 }
 
 /// Why a record cannot follow another.
@@ -115,7 +118,7 @@ pub enum ChainError {
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error(transparent)]
-    Open(#[from] segments::SegmentOpenError),
+    Open(#[from] SegmentOpenError),
     #[error("log entry {number} is damaged: {source}")]
     Damaged { number: u64, source: RecordError },
     #[error("log: {0}")]
@@ -142,8 +145,8 @@ struct MemoryState {
     /// Size limit for `entries`, which serve followers with little lag. Older records are read from the store.
     bytes_max: usize,
     /// Replay ignores records and cuts before `from`, and journal entries before `journal_from`.
-    from: segments::LogOffset,
-    journal_from: segments::LogOffset,
+    from: LogOffset,
+    journal_from: LogOffset,
     /// The position of the record before the first one in `entries`.
     base: Position,
     base_rows: u64,
@@ -171,6 +174,20 @@ pub struct Draft {
     pub at: Timestamp,
 }
 
+impl ChainEntry {
+    /// Places a draft after `header.prev`. `rows` is the total of the chain with this record.
+    fn new(draft: Draft, header: BatchHeader, rows: u64, log_offset: LogOffset) -> Self {
+        let Draft { bytes, origin, presented_token, at } = draft;
+        let position = record::position_after(header.prev, &bytes);
+        Self { position, header, bytes, origin, presented_token, at, rows, log_offset }
+    }
+
+    fn journal_entry(&self, at: Timestamp) -> JournalEntry {
+        let (token, fate, seq) = (self.header.token, self.origin.fate(), self.position.seq);
+        JournalEntry { token, fate, from_seq: seq, to_seq: seq, rows: self.header.rows.into(), at }
+    }
+}
+
 impl RecordLog {
     /// Opens the log through `open`, which passes each stored entry to its visitor. Keeps the last `bytes_max` bytes of
     /// records in memory. `start` is `None` if the start file is unreadable.
@@ -178,9 +195,7 @@ impl RecordLog {
         start: Option<LogStart>,
         bytes_max: usize,
         stored: StoredRecords<'_>,
-        open: impl FnOnce(
-            &mut dyn FnMut(segments::SegmentRecord),
-        ) -> Result<SegmentedLog, segments::SegmentOpenError>,
+        open: impl FnOnce(&mut dyn FnMut(SegmentRecord)) -> Result<SegmentedLog, SegmentOpenError>,
     ) -> Result<Self, LogError> {
         let (is_incomplete, start) = (start.is_none(), start.unwrap_or_default());
         let new =
@@ -280,7 +295,7 @@ impl RecordLog {
             match record.kind {
                 _ if record.at < from => Ok(()),
                 RECORD => {
-                    let (.., bytes) = decode_entry(&record.body).map_err(damaged)?;
+                    let bytes = decode_entry(&record.body).map_err(damaged)?.bytes;
                     let header = record::decode_header(&bytes).map_err(damaged)?;
                     let hash = record::position_after(header.prev, &bytes).hash;
                     replay(ReplayedRecord::Record(bytes, hash, header))
@@ -303,20 +318,11 @@ impl RecordLog {
         let log_offset = self.log.end();
         let mut entries = Vec::with_capacity(drafts.len());
         for draft in drafts {
-            let (header, position) = check_successor(end, last.as_ref(), &draft.bytes)?;
+            let header = check_successor(end, last.as_ref(), &draft.bytes)?;
             rows += u64::from(header.rows);
-            let Draft { bytes, origin, presented_token, at } = draft;
-            entries.push(ChainEntry {
-                position,
-                header,
-                bytes,
-                origin,
-                presented_token,
-                at,
-                rows,
-                log_offset,
-            });
-            (end, last) = (position, Some(header));
+            let entry = ChainEntry::new(draft, header, rows, log_offset);
+            (end, last) = (entry.position, Some(header));
+            entries.push(entry);
         }
         let Some((final_one, before)) = entries.split_last() else { return Ok(entries) };
         for entry in before {
@@ -332,14 +338,7 @@ impl RecordLog {
     pub fn publish(&self, entries: &[ChainEntry], at: Timestamp) {
         let mut memory = self.memory();
         for entry in entries {
-            let note = JournalEntry {
-                token: entry.header.token,
-                fate: entry.origin.fate(),
-                from_seq: entry.position.seq,
-                to_seq: entry.position.seq,
-                rows: u64::from(entry.header.rows),
-                at,
-            };
+            let note = entry.journal_entry(at);
             self.log.append(NOTE, |out| out.extend(note.encode()), None);
             memory.journal.add_entry(note);
             memory.push(entry.clone());
@@ -426,24 +425,16 @@ impl RecordLog {
     }
 
     fn memory(&self) -> MutexGuard<'_, MemoryState> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.memory)
     }
 }
 
 impl MemoryState {
     fn new(start: LogStart, bytes_max: usize) -> Self {
-        let LogStart { from, journal_from, base, rows, last, fence, journal } = start;
-        Self {
-            bytes_max,
-            from,
-            journal_from,
-            base,
-            base_rows: rows,
-            base_last: last,
-            fence,
-            journal,
-            ..Self::default()
-        }
+        let LogStart { from, journal_from, base, rows: base_rows, last: base_last, fence, journal } =
+            start;
+        let empty = Self::default();
+        Self { bytes_max, from, journal_from, base, base_rows, base_last, fence, journal, ..empty }
     }
 
     fn position_at(&self, seq: u64) -> Option<Position> {
@@ -506,7 +497,7 @@ impl MemoryState {
     fn replay(
         &mut self,
         number: u64,
-        record: &segments::SegmentRecord,
+        record: &SegmentRecord,
         stored: StoredRecords<'_>,
     ) -> Result<(), LogError> {
         let damaged = |source| LogError::Damaged { number, source };
@@ -521,38 +512,18 @@ impl MemoryState {
             NOTE if record.at < self.journal_from => {}
             FILLER => self.is_incomplete = true,
             RECORD if self.is_incomplete => {
-                let (origin, presented_token, at, bytes) = decode_entry(body).map_err(damaged)?;
-                let header = record::decode_header(&bytes).map_err(damaged)?;
-                let (position, log_offset) =
-                    (record::position_after(header.prev, &bytes), record.at);
-                self.fill_from_store(stored, header.prev.seq, log_offset);
-                self.push_recovered(ChainEntry {
-                    position,
-                    header,
-                    bytes,
-                    origin,
-                    presented_token,
-                    at,
-                    rows: 0,
-                    log_offset,
-                });
+                let draft = decode_entry(body).map_err(damaged)?;
+                let header = record::decode_header(&draft.bytes).map_err(damaged)?;
+                self.fill_from_store(stored, header.prev.seq, record.at);
+                self.push_recovered(ChainEntry::new(draft, header, 0, record.at));
             }
             RECORD => {
-                let (origin, presented_token, at, bytes) = decode_entry(body).map_err(damaged)?;
+                let draft = decode_entry(body).map_err(damaged)?;
                 // A record that was appended but never published is normally followed by a cut. If the process ended
                 // before that, the record is synced, extends the chain and was never visible. It is kept.
-                let (header, position) = check_successor(self.end(), self.last().as_ref(), &bytes)?;
-                let (rows, log_offset) = (self.rows() + u64::from(header.rows), record.at);
-                self.push(ChainEntry {
-                    position,
-                    header,
-                    bytes,
-                    origin,
-                    presented_token,
-                    at,
-                    rows,
-                    log_offset,
-                });
+                let header = check_successor(self.end(), self.last().as_ref(), &draft.bytes)?;
+                let rows = self.rows() + u64::from(header.rows);
+                self.push(ChainEntry::new(draft, header, rows, record.at));
                 self.trim();
             }
             CUT => match reader.u64("cut").map_err(damaged)? {
@@ -576,18 +547,8 @@ impl MemoryState {
     /// Restores the journal entries that a crash lost although their records survived.
     fn restore_journal_entries(&mut self) {
         for entry in &self.entries {
-            let (token, seq) = (entry.header.token, entry.position.seq);
-            if !self.journal.has_accepted(token, seq) {
-                let rows = u64::from(entry.header.rows);
-                let fate = entry.origin.fate();
-                self.journal.add_entry(JournalEntry {
-                    token,
-                    fate,
-                    from_seq: seq,
-                    to_seq: seq,
-                    rows,
-                    at: entry.at,
-                });
+            if !self.journal.has_accepted(entry.header.token, entry.position.seq) {
+                self.journal.add_entry(entry.journal_entry(entry.at));
             }
         }
     }
@@ -597,8 +558,8 @@ impl MemoryState {
 pub(crate) fn replay_any(entries: &[(u8, Bytes)]) {
     let mut memory = MemoryState::default();
     for (number, (kind, body)) in (1..).zip(entries) {
-        let (at, body) = (segments::LogOffset { segment: 0, offset: number }, body.clone());
-        let record = segments::SegmentRecord { at, next: at, kind: *kind, version: 1, body };
+        let (at, body) = (LogOffset { segment: 0, offset: number }, body.clone());
+        let record = SegmentRecord { at, next: at, kind: *kind, version: 1, body };
         let _ = memory.replay(number, &record, &|_| Vec::new());
     }
     memory.restore_journal_entries();
@@ -607,9 +568,9 @@ pub(crate) fn replay_any(entries: &[(u8, Bytes)]) {
 /// Visits every entry of a log in order, reading it in chunks. Blocks.
 fn read_all<E: From<LogError>>(
     log: &SegmentedLog,
-    mut visit: impl FnMut(u64, segments::SegmentRecord) -> Result<(), E>,
+    mut visit: impl FnMut(u64, SegmentRecord) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (mut at, mut number) = (segments::LogOffset::default(), 0);
+    let (mut at, mut number) = (LogOffset::default(), 0);
     loop {
         let records = log.read(at, READ_BYTES).map_err(LogError::from)?;
         let Some(last) = records.last() else { return Ok(()) };
@@ -621,12 +582,12 @@ fn read_all<E: From<LogError>>(
     }
 }
 
-/// Checks that the record `bytes` may follow `last`, which is at `end`. Returns its header and the new end.
-pub fn check_successor(
+/// Checks that the record `bytes` may follow `last`, which is at `end`. Returns its header.
+fn check_successor(
     end: Position,
     last: Option<&BatchHeader>,
     bytes: &Bytes,
-) -> Result<(BatchHeader, Position), ChainError> {
+) -> Result<BatchHeader, ChainError> {
     let header = record::decode_header(bytes)?;
     let (seq, token) = (header.seq(), header.token);
     if header.prev.seq != end.seq {
@@ -647,7 +608,7 @@ pub fn check_successor(
     if is_after_barrier != (header.kind == BatchKind::Reopen) {
         return Err(ChainError::AfterBarrier { seq, token });
     }
-    Ok((header, record::position_after(end, bytes)))
+    Ok(header)
 }
 
 fn encode_entry(out: &mut Vec<u8>, entry: &ChainEntry) {
@@ -658,32 +619,29 @@ fn encode_entry(out: &mut Vec<u8>, entry: &ChainEntry) {
     out.extend_from_slice(&entry.bytes);
 }
 
-fn decode_entry(body: &Bytes) -> Result<(Origin, Token, Timestamp, Bytes), RecordError> {
+fn decode_entry(body: &Bytes) -> Result<Draft, RecordError> {
     let mut reader = FieldReader { bytes: body, at: 0 };
     let code = reader.u8("origin")?;
     let origin =
         Origin::from_code(code).ok_or(RecordError::Unknown { field: "origin", value: code })?;
-    let shown = reader.token()?;
+    let presented_token = reader.token()?;
     let at = Timestamp { wall: WallTime(reader.u64("stamp")?), boot_ns: reader.u64("stamp")? };
-    Ok((origin, shown, at, body.slice(reader.at..)))
+    Ok(Draft { bytes: body.slice(reader.at..), origin, presented_token, at })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::app::assembly::testkit::instant_writer;
     use crate::tiers::warm::batch::tests::batch;
     use cryptorun_platform::disk::SimDisk;
-    use cryptorun_platform::segments::{Owner, Settings, WriterMode};
-    use cryptorun_platform::spawn::TokioSpawn;
+    use cryptorun_platform::segments::{Owner, Settings};
     use std::sync::Arc;
-    use std::time::Duration;
 
     fn open(disk: &SimDisk, bytes_max: usize) -> RecordLog {
         let (disk, settings) = (Arc::new(disk.clone()), Settings::new(Owner([7; 16])));
-        let sync_delay: segments::SyncDelay = Arc::new(|| Duration::ZERO);
-        let driver = WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay };
         let open = |visit: &mut dyn FnMut(_)| {
-            SegmentedLog::open_with(disk, "log", settings, driver, visit)
+            SegmentedLog::open_with(disk, "log", settings, instant_writer(), visit)
         };
         RecordLog::open(Some(LogStart::default()), bytes_max, &|_| Vec::new(), open).unwrap()
     }

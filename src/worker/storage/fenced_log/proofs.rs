@@ -62,15 +62,8 @@ impl Proofs {
             .map_err(|_| RecordError::Malformed { field: "proofs" })?;
         let at = |before: u64| WallTime(base.saturating_sub(before));
         let proof = |(source, last_id, proven_to, watermark, is_halted)| {
-            (
-                source,
-                SourceProof {
-                    last_id,
-                    proven_to: at(proven_to),
-                    watermark: at(watermark),
-                    is_halted,
-                },
-            )
+            let (proven_to, watermark) = (at(proven_to), at(watermark));
+            (source, SourceProof { last_id, proven_to, watermark, is_halted })
         };
         Ok(Self::new(sources.into_iter().map(proof).collect())
             .with_expired_before(WallTime(expired_before)))
@@ -98,14 +91,9 @@ impl Proofs {
     /// Returns a source's proof, or `None` if the writer did not track it. A record without proofs yields its
     /// watermark.
     pub fn get(&self, source: &Source) -> Option<SourceProof> {
-        match &self.sources {
-            Some(sources) => sources.get(source).copied(),
-            None => Some(SourceProof {
-                proven_to: self.newest,
-                watermark: self.newest,
-                ..SourceProof::default()
-            }),
-        }
+        let (proven_to, watermark) = (self.newest, self.newest);
+        let fallback = SourceProof { proven_to, watermark, ..SourceProof::default() };
+        self.sources.as_ref().map_or(Some(fallback), |sources| sources.get(source).copied())
     }
 
     pub fn sources(&self) -> impl Iterator<Item = (&Source, &SourceProof)> {
@@ -141,14 +129,10 @@ mod tests {
         let proofs = Proofs::new([(source.clone(), proof)].into());
         assert_eq!(proofs.encode(), b"\xfb\xfc\x03\x01\x00\x07BTC/USD\x01\xfb\x2c\x01\x14\x00\x01");
         let new = CandleBatch { proofs: proofs.encode(), ..old.clone() };
-        assert_eq!(
-            (Proofs::of_record(&new.encode()), CandleBatch::decode(&new.encode())),
-            (Ok(proofs), Ok(new))
-        );
+        assert_eq!(Proofs::of_record(&new.encode()), Ok(proofs));
+        assert_eq!(CandleBatch::decode(&new.encode()), Ok(new));
         let older = Proofs::of_record(&old.encode()).unwrap();
-        assert_eq!(
-            (older.newest(), older.get(&source).unwrap().proven_to),
-            (None, old.header.watermark)
-        );
+        assert_eq!(older.newest(), None);
+        assert_eq!(older.get(&source).unwrap().proven_to, old.header.watermark);
     }
 }

@@ -67,6 +67,11 @@ impl BatchHeader {
     pub fn seq(&self) -> u64 {
         self.prev.seq + 1
     }
+
+    /// Encodes the header as a record without proofs or rows.
+    pub fn encode(self) -> Vec<u8> {
+        BatchRecord { header: self, proofs: Vec::new(), rows: Vec::new() }.encode()
+    }
 }
 
 /// A record that has not been encoded yet.
@@ -94,6 +99,30 @@ pub enum RecordError {
     TrailingBytes { extra: usize },
     #[error("a record has an invalid {field}")]
     Malformed { field: &'static str },
+}
+
+/// An error in decoding a fork file or a log's start file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LogFileError {
+    #[error("it has an invalid header")]
+    Magic,
+    #[error("its checksum is wrong")]
+    Checksum,
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+/// Appends the CRC-32C of a file's bytes to them.
+pub(crate) fn with_checksum(mut file: Vec<u8>) -> Vec<u8> {
+    file.extend(crc32c::crc32c(&file).to_le_bytes());
+    file
+}
+
+/// Verifies and removes the checksum that [`with_checksum`] appended.
+pub(crate) fn strip_checksum(file: &[u8]) -> Result<&[u8], LogFileError> {
+    let (bytes, crc) = file.split_last_chunk().ok_or(LogFileError::Checksum)?;
+    let is_intact = crc32c::crc32c(bytes) == u32::from_le_bytes(*crc);
+    is_intact.then_some(bytes).ok_or(LogFileError::Checksum)
 }
 
 impl BatchRecord {
@@ -138,7 +167,7 @@ pub(crate) fn put_token(out: &mut Vec<u8>, token: Token) {
     out.extend(token.epoch.to_le_bytes());
 }
 
-fn put_position(out: &mut Vec<u8>, position: Position) {
+pub(crate) fn put_position(out: &mut Vec<u8>, position: Position) {
     out.extend(position.seq.to_le_bytes());
     out.extend(position.hash.0);
 }

@@ -14,6 +14,7 @@ mod recovery;
 
 pub use checksums::Checksummed;
 
+use crate::lock;
 use crate::storage::fenced_log::record::{BatchHeader, RecordError, decode_header, position_after};
 use crate::storage::fenced_log::store::{
     ApplyResult, Recovery, RowPage, RowSnapshot, Store, StoreError,
@@ -30,7 +31,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Transaction,
 use std::io;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -160,7 +161,7 @@ pub struct SqliteStore<T: TierTables> {
 impl<T: TierTables> SqliteStore<T> {
     /// Opens or creates a store. A damaged file is set aside, and the store is then empty.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        match connect(path, OpenFlags::default()).and_then(|db| Self::set_up(db, path)) {
+        match Self::set_up(path) {
             Ok(store) => Ok(store),
             Err(error) if is_environmental(&error) => Err(at(path, error)),
             Err(error) => Self::set_aside_and_create(path, &error),
@@ -169,12 +170,15 @@ impl<T: TierTables> SqliteStore<T> {
 
     /// Creates an in-memory store, for tests.
     pub fn in_memory() -> Result<Self, StoreError> {
-        let path = Path::new(IN_MEMORY);
-        let opened = connect(path, OpenFlags::default()).and_then(|db| Self::set_up(db, path));
-        opened.map_err(|source| at(path, source))
+        Self::open_intact(Path::new(IN_MEMORY))
     }
 
-    fn set_up(mut db: Connection, path: &Path) -> rusqlite::Result<Self> {
+    fn open_intact(path: &Path) -> Result<Self, StoreError> {
+        Self::set_up(path).map_err(|source| at(path, source))
+    }
+
+    fn set_up(path: &Path) -> rusqlite::Result<Self> {
+        let mut db = connect(path, OpenFlags::default())?;
         // Otherwise SQLite replans a statement for each new parameter value, which costs a third of a write's time.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         // With NORMAL, a power loss may lose the last transactions but never corrupts the file.
@@ -217,6 +221,16 @@ impl<T: TierTables> SqliteStore<T> {
         error
     }
 
+    /// Runs a change in one transaction.
+    fn transact<A>(
+        &mut self,
+        change: impl FnOnce(&Transaction<'_>) -> rusqlite::Result<A>,
+    ) -> Result<A, StoreError> {
+        let commit = |tx: Transaction<'_>| change(&tx).and_then(|done| tx.commit().map(|()| done));
+        let result = self.db.transaction().and_then(commit);
+        result.map_err(|source| self.classify_error(source))
+    }
+
     pub(crate) fn decode_error(&self, source: RecordError) -> StoreError {
         StoreError::Damaged { path: self.path.clone(), source }
     }
@@ -246,22 +260,21 @@ impl<T: TierTables> Store for SqliteStore<T> {
         }
         let rows = T::decode_rows(bytes).map_err(|source| self.decode_error(source))?;
         let end = Position { seq: header.seq(), hash };
-        let commit = |db: &mut Connection| -> rusqlite::Result<bool> {
-            let tx = db.transaction()?;
+        let has_expired = self.transact(|tx| {
             for row in &rows {
-                T::put(&tx, end.seq, row)?;
+                T::put(tx, end.seq, row)?;
             }
-            let has_expired = T::expire(&tx, end.seq, bytes)?;
+            let has_expired = T::expire(tx, end.seq, bytes)?;
             tx.prepare_cached("INSERT INTO batch (seq, hash, bytes) VALUES (?1, ?2, ?3)")?
                 .execute(params![end.seq.cast_signed(), end.hash.0, bytes])?;
-            T::discard_undo(&tx, end.seq.saturating_sub(UNDO_RECORDS_MAX))?;
+            T::discard_undo(tx, end.seq.saturating_sub(UNDO_RECORDS_MAX))?;
             if end.seq.is_multiple_of(PRUNE_EVERY_RECORDS) {
-                prune(&tx, header.sealed_at)?;
+                prune(tx, header.sealed_at)?;
             }
-            set_position::<T>(&tx, end)?;
-            tx.commit().map(|()| has_expired)
-        };
-        if commit(&mut self.db).map_err(|source| self.classify_error(source))? {
+            set_position::<T>(tx, end)?;
+            Ok(has_expired)
+        })?;
+        if has_expired {
             self.observer.on_replaced();
         }
         self.position = end;
@@ -282,14 +295,11 @@ impl<T: TierTables> Store for SqliteStore<T> {
             return Err(StoreError::RollbackTooDeep { to, oldest });
         }
         let end = Position { seq: to, hash };
-        let commit = |db: &mut Connection| -> rusqlite::Result<()> {
-            let tx = db.transaction()?;
-            T::undo(&tx, to)?;
+        self.transact(|tx| {
+            T::undo(tx, to)?;
             tx.execute("DELETE FROM batch WHERE seq > ?1", [to.cast_signed()])?;
-            set_position::<T>(&tx, end)?;
-            tx.commit()
-        };
-        commit(&mut self.db).map_err(|source| self.classify_error(source))?;
+            set_position::<T>(tx, end)
+        })?;
         self.position = end;
         self.observer.on_replaced();
         Ok(())
@@ -353,37 +363,26 @@ impl<T: TierTables> Store for SqliteStore<T> {
 
     fn row_snapshot(&self) -> Result<Box<dyn RowSnapshot>, StoreError> {
         self.ensure_readable()?;
-        let rows = || -> rusqlite::Result<Box<dyn RowSnapshot>> {
-            Ok(match self.file() {
-                Some(path) => Box::new(FileRowSnapshot::<T> {
-                    snapshot: Snapshot::of(path)?,
-                    table: PhantomData,
-                }),
-                None => Box::new(MemoryRowSnapshot(
-                    self.position,
-                    T::page(&self.db, None, usize::MAX)?.rows,
-                )),
-            })
+        let failed = |source| self.classify_error(source);
+        let Some(path) = self.file() else {
+            let rows = T::page(&self.db, None, usize::MAX).map_err(failed)?.rows;
+            return Ok(Box::new(MemoryRowSnapshot(self.position, rows)));
         };
-        rows().map_err(|source| self.classify_error(source))
+        let snapshot = Snapshot::of(path).map_err(failed)?;
+        Ok(Box::new(FileRowSnapshot::<T> { snapshot, table: PhantomData }))
     }
 
     fn stage(&mut self, rows: &[Bytes], anew: bool) -> Result<(), StoreError> {
         let rows: Result<Vec<T::Row>, RecordError> =
             rows.iter().map(|row| T::decode_row(row)).collect();
         let rows = rows.map_err(|source| self.decode_error(source))?;
-        let commit = |db: &mut Connection| -> rusqlite::Result<()> {
-            let tx = db.transaction()?;
+        self.transact(|tx| {
             if anew {
-                drop_staged::<T>(&tx)?;
+                drop_staged::<T>(tx)?;
                 tx.execute_batch(T::CREATE_STAGED)?;
             }
-            for row in &rows {
-                T::put_staged(&tx, row)?;
-            }
-            tx.commit()
-        };
-        commit(&mut self.db).map_err(|source| self.classify_error(source))
+            rows.iter().try_for_each(|row| T::put_staged(tx, row))
+        })
     }
 
     fn finish_staging(&mut self, to: Position) -> Result<(), StoreError> {
@@ -406,21 +405,16 @@ impl<T: TierTables> Store for SqliteStore<T> {
 
     fn install_or_discard_staged(&mut self, take: bool) -> Result<(), StoreError> {
         let stands = self.staged_at()?.filter(|_| take);
-        let commit = |db: &mut Connection| -> rusqlite::Result<()> {
-            let tx = db.transaction()?;
-            match stands {
-                Some(stands) => {
-                    T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(&tx))?;
-                    tx.execute_batch(T::INSTALL_STAGED)?;
-                    tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
-                    set_position::<T>(&tx, stands)?;
-                    recovery::reset_checksums::<T>(&tx)?;
-                }
-                None => drop_staged::<T>(&tx)?,
+        self.transact(|tx| match stands {
+            Some(stands) => {
+                T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(tx))?;
+                tx.execute_batch(T::INSTALL_STAGED)?;
+                tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
+                set_position::<T>(tx, stands)?;
+                recovery::reset_checksums::<T>(tx)
             }
-            tx.commit()
-        };
-        commit(&mut self.db).map_err(|source| self.classify_error(source))?;
+            None => drop_staged::<T>(tx),
+        })?;
         if let Some(stands) = stands {
             if std::mem::take(&mut self.is_withheld) {
                 self.findings.repaired(StoredPart::Store, "copied from another region");
@@ -454,12 +448,8 @@ fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
         }
         last = Some(row.get::<_, i64>(0)?);
     }
-    match last {
-        Some(last) => {
-            tx.prepare_cached("DELETE FROM batch WHERE seq <= ?1")?.execute([last]).map(drop)
-        }
-        None => Ok(()),
-    }
+    let Some(last) = last else { return Ok(()) };
+    tx.prepare_cached("DELETE FROM batch WHERE seq <= ?1")?.execute([last]).map(drop)
 }
 
 fn set_position<T: TierTables>(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
@@ -508,20 +498,10 @@ fn is_environmental(error: &rusqlite::Error) -> bool {
         CannotOpen, DatabaseBusy, DatabaseLocked, DiskFull, FileLockingProtocolFailed, OutOfMemory,
         PermissionDenied, ReadOnly, SystemIoFailure,
     };
-    matches!(
-        error.sqlite_error_code(),
-        Some(
-            CannotOpen
-                | DatabaseBusy
-                | DatabaseLocked
-                | DiskFull
-                | FileLockingProtocolFailed
-                | OutOfMemory
-                | PermissionDenied
-                | ReadOnly
-                | SystemIoFailure
-        )
-    )
+    let Some(code) = error.sqlite_error_code() else { return false };
+    matches!(code, DatabaseBusy | DatabaseLocked | FileLockingProtocolFailed)
+        || matches!(code, CannotOpen | PermissionDenied | ReadOnly)
+        || matches!(code, DiskFull | OutOfMemory | SystemIoFailure)
 }
 
 fn connect(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
@@ -626,10 +606,7 @@ impl<T: TierTables> Clone for SharedStore<T> {
 impl<T: TierTables> SharedStore<T> {
     /// Opens the store in `file`, or in memory if `file` is `None`.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
-        let store: SqliteStore<T> = match file {
-            Some(file) => SqliteStore::open(file)?,
-            None => SqliteStore::in_memory()?,
-        };
+        let store: SqliteStore<T> = file.map_or_else(SqliteStore::in_memory, SqliteStore::open)?;
         let observer = store.observer.clone();
         Ok(Self { store: Arc::new(Mutex::new(store)), observer, spawn: Arc::clone(spawn) })
     }
@@ -651,7 +628,7 @@ impl<T: TierTables> SharedStore<T> {
     ) -> Result<A, StoreError> {
         let store = Arc::clone(&self.store);
         let ask = move || {
-            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut store = lock(&store);
             store.ensure_readable()?;
             ask(&mut store)
         };
@@ -660,7 +637,7 @@ impl<T: TierTables> SharedStore<T> {
 
     /// Runs a query on the current thread, which must be allowed to block.
     pub fn run_query_blocking<A>(&self, ask: impl FnOnce(&mut SqliteStore<T>) -> A) -> A {
-        ask(&mut self.store.lock().unwrap_or_else(PoisonError::into_inner))
+        ask(&mut lock(&self.store))
     }
 
     /// Starts `work` on a blocking thread, and returns a receiver for its result.
@@ -671,10 +648,7 @@ impl<T: TierTables> SharedStore<T> {
     ) -> oneshot::Receiver<A> {
         let (reply, answer) = oneshot::channel();
         let done = self.spawn.blocking(Box::new(move || drop(reply.send(work()))));
-        let done = async move {
-            done.await;
-        };
-        drop(self.spawn.spawn(name, Box::pin(done)));
+        drop(self.spawn.spawn(name, Box::pin(async move { _ = done.await })));
         answer
     }
 
@@ -683,8 +657,6 @@ impl<T: TierTables> SharedStore<T> {
         &self,
         work: impl FnOnce() -> A + Send + 'static,
     ) -> Option<A> {
-        let (reply, answer) = oneshot::channel();
-        self.spawn.blocking(Box::new(move || drop(reply.send(work())))).await;
-        answer.await.ok()
+        crate::run_blocking(&*self.spawn, work).await
     }
 }

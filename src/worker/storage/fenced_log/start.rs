@@ -5,7 +5,7 @@
 
 use crate::storage::fenced_log::journal::SinkJournal;
 use crate::storage::fenced_log::record::{
-    self, BatchHeader, BatchRecord, FieldReader, RecordError,
+    self, BatchHeader, FieldReader, LogFileError, RecordError,
 };
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
@@ -32,16 +32,6 @@ pub struct LogStart {
     pub journal: SinkJournal,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LogStartError {
-    #[error("it has an invalid header")]
-    Magic,
-    #[error("its checksum is wrong")]
-    Checksum,
-    #[error(transparent)]
-    Record(#[from] RecordError),
-}
-
 impl LogStart {
     /// Reads the start file. Returns the default if the file does not exist.
     pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
@@ -65,28 +55,19 @@ impl LogStart {
             out.extend(place.segment.to_le_bytes());
             out.extend(place.offset.to_le_bytes());
         }
-        out.extend(self.base.seq.to_le_bytes());
-        out.extend(self.base.hash.0);
+        record::put_position(&mut out, self.base);
         out.extend(self.rows.to_le_bytes());
         record::put_token(&mut out, self.fence);
-        let header = self
-            .last
-            .map(|header| BatchRecord { header, proofs: Vec::new(), rows: Vec::new() }.encode());
-        let header = header.unwrap_or_default();
+        let header = self.last.map(BatchHeader::encode).unwrap_or_default();
         out.extend(u32::try_from(header.len()).unwrap_or(u32::MAX).to_le_bytes());
         out.extend(header);
         self.journal.encode(&mut out);
-        let crc = crc32c::crc32c(&out);
-        out.extend(crc.to_le_bytes());
-        out
+        record::with_checksum(out)
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LogStartError> {
-        let Some((MAGIC, _)) = bytes.split_first_chunk() else { return Err(LogStartError::Magic) };
-        let (bytes, crc) = bytes.split_last_chunk().ok_or(LogStartError::Checksum)?;
-        if crc32c::crc32c(bytes) != u32::from_le_bytes(*crc) {
-            return Err(LogStartError::Checksum);
-        }
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LogFileError> {
+        let Some((MAGIC, _)) = bytes.split_first_chunk() else { return Err(LogFileError::Magic) };
+        let bytes = record::strip_checksum(bytes)?;
         let mut reader = FieldReader { bytes, at: MAGIC.len() };
         let mut place = || -> Result<_, RecordError> {
             Ok(segments::LogOffset { segment: reader.u64("place")?, offset: reader.u64("place")? })

@@ -4,10 +4,11 @@
 //! resumed stream may repeat the candles of one record.
 
 use super::cursor::{CursorAdvance, RecordCursor};
-use super::{Step, WorkerApi, reset};
+use super::{Step, reset};
+use crate::api::WorkerApi;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
-use crate::query::candles::selects;
+use crate::query::candles::{LiveSource, selects};
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::cold::closed::closed_to;
@@ -41,6 +42,7 @@ pub struct CandleWatch {
 }
 
 /// The records after the client's cursor, with the proofs before and after them.
+#[derive(Default)]
 struct Changes {
     before: Proofs,
     after: Proofs,
@@ -83,16 +85,12 @@ impl CandleWatch {
         let (interval, now) = (self.interval, self.api.session.reader_time());
         let read = move || {
             let (mut events, mut times) = (Vec::new(), TimeWriter::default());
-            let proven = reader
-                .live
-                .iter()
-                .map(|it| (it.source.to_string(), it.timeline.proven_to().unwrap_or_default()));
-            let proven: BTreeMap<_, _> = proven.collect();
+            let proven_to = |it: &LiveSource| it.timeline.proven_to().unwrap_or_default();
+            let proven: BTreeMap<_, _> =
+                reader.live.iter().map(|it| (it.source.to_string(), proven_to(it))).collect();
             for (start, sources) in due {
-                let rows = reader.read(
-                    interval,
-                    &Selection::of_sources(&sources).during(start..start + interval.micros()),
-                )?;
+                let span = start..start + interval.micros();
+                let rows = reader.read(interval, &Selection::of_sources(&sources).during(span))?;
                 for row in
                     rows.iter().filter(|it| it.closed && sources.contains(&it.candle.source()))
                 {
@@ -102,9 +100,8 @@ impl CandleWatch {
                     json_row(&mut json, row, &mut times);
                     json.pop();
                     json.extend(format!(",\"staleness\":{}}}", staleness.0).as_bytes());
-                    events.push(
-                        Event::default().event("candle").data(String::from_utf8_lossy(&json)),
-                    );
+                    let json = String::from_utf8_lossy(&json);
+                    events.push(Event::default().event("candle").data(json));
                 }
             }
             Ok::<_, QueryError>(events)
@@ -123,25 +120,14 @@ impl Changes {
             |seq| Ok::<_, StoreError>(store.hash_at(seq)?.map(|hash| Position { seq, hash }));
         let end = store.position();
         if sent == RecordCursor::of(end) {
-            return Ok((
-                end,
-                Some(Self {
-                    before: Proofs::default(),
-                    after: Proofs::default(),
-                    batches: Vec::new(),
-                }),
-            ));
+            return Ok((end, Some(Self::default())));
         }
         let records = store.records(sent.seq.min(end.seq), end.seq, RECORDS_BYTES_MAX)?;
         let batches: Vec<CandleBatch> =
             records.iter().map_while(|it| CandleBatch::decode(it).ok()).collect();
         let follows = batches.first().is_some_and(|it| RecordCursor::of(it.header.prev) == sent);
-        let Some(reached) =
-            position_at(sent.seq.saturating_add(batches.len() as u64).min(end.seq))?
-                .filter(|_| follows)
-        else {
-            return Ok((end, None));
-        };
+        let reached = position_at(sent.seq.saturating_add(batches.len() as u64).min(end.seq))?;
+        let Some(reached) = reached.filter(|_| follows) else { return Ok((end, None)) };
         let (before, after) =
             (Proofs::stored(store, sent.seq)?, Proofs::stored(store, reached.seq)?);
         Ok((reached, Some(Self { before, after, batches })))

@@ -1,7 +1,8 @@
 //! The trade events of `/v1/data/stream`, read from the event log in arrival order.
 
 use super::cursor::{CursorAdvance, TradeMark};
-use super::{Step, WorkerApi, reset};
+use super::{Step, reset};
+use crate::api::WorkerApi;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::query::candles::selects;
@@ -10,7 +11,7 @@ use crate::tiers::cold::writer::to_table_trade;
 use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, json_row};
 use cryptorun_archive::scan::Selection;
-use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
@@ -37,16 +38,9 @@ impl TradeWatch {
         selection: &Selection,
         after: Option<TradeMark>,
     ) -> Self {
-        let is_served = |it: &&Source| {
-            selects(selection, it) && api.hot.check_residency(it, &peer.id.region).is_ok()
-        };
-        let sent = api
-            .hot
-            .sources()
-            .iter()
-            .filter(is_served)
-            .map(|it| (it.clone(), IdSet::new()))
-            .collect();
+        let is_served = |it: &&Source| selects(selection, it) && api.may_send(it, peer);
+        let served = api.hot.sources().iter().filter(is_served);
+        let sent = served.map(|it| (it.clone(), IdSet::new())).collect();
         let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
         if let Some(TradeMark { at, at_us }) = after {
             match api.log.tail_after(at, at_us) {
@@ -54,10 +48,8 @@ impl TradeWatch {
                 None => {
                     let from_us = at_us.saturating_sub(OVERLAP_US);
                     let (earlier, reaches) = api.log.tail_since(from_us);
-                    (replay, needs_reset) = (
-                        Some((from_us, std::mem::replace(&mut tail, earlier).position())),
-                        !reaches,
-                    );
+                    replay = Some((from_us, tail.position()));
+                    (tail, needs_reset) = (earlier, !reaches);
                 }
             }
         }
@@ -70,14 +62,10 @@ impl TradeWatch {
             return Some((vec![(Some(reset()), None)], self));
         }
         let trades = self.tail.next().await.ok()?;
-        self.api.access.check_read(&self.peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).ok()?;
+        self.api.check_tier(&self.peer, Tier::Hot).ok()?;
         let (mut steps, mut times) = (Vec::new(), TimeWriter::default());
         for LoggedTrade { trade, at } in trades {
-            if self
-                .replay
-                .as_ref()
-                .is_some_and(|(from_us, end)| at < *end && trade.at_us < *from_us)
-            {
+            if self.replay.is_some_and(|(from_us, end)| at < end && trade.at_us < from_us) {
                 continue;
             }
             let mut event = None;

@@ -42,9 +42,8 @@ async fn lost_trades_are_refetched_from_another_region() {
     lab.run(20, &[BTC]).await;
     assert_event_log_is_complete(&lab, WEST);
     assert_eq!(event_log_repairs(&lab, WEST, StoredPart::EventLog), 1);
-    assert!(
-        lab.site(WEST).disk.exists(&segment("queue", 0).with_extension("seg.damaged")).unwrap()
-    );
+    let set_aside = segment("queue", 0).with_extension("seg.damaged");
+    assert!(lab.site(WEST).disk.exists(&set_aside).unwrap());
     lab.state().is_history_down = false;
     assert_recovered(&lab).await;
 }
@@ -75,10 +74,8 @@ async fn consumer_continues_when_its_position_is_in_damaged_data() {
     assert!(!consumer.poll(1).unwrap().is_empty());
     flip_bit(&site.disk, segment("queue", 0), consumer.position().offset as usize + 5);
     let is_trade = |event: &FeedEvent| matches!(event, FeedEvent::Trade(..));
-    assert_eq!(
-        consumer.poll(usize::MAX).unwrap().iter().filter(|it| is_trade(&it.event)).count(),
-        4
-    );
+    let events = consumer.poll(usize::MAX).unwrap();
+    assert_eq!(events.iter().filter(|it| is_trade(&it.event)).count(), 4);
     assert!(lab.check(WEST, &warm(), Check::EventLog).is_failure());
 }
 

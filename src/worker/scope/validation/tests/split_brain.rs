@@ -61,10 +61,8 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
     let west = lab.site(WEST);
     let planned =
         forks::gather(&west.handle(&cold()).sink, &west.shared.regions, &[EAST.into()]).await;
-    assert_eq!(
-        (&planned.forks, reported.values().flatten().map(|it| it.rows).sum::<u64>()),
-        (&reported, 50)
-    );
+    assert_eq!(planned.forks, reported);
+    assert_eq!(reported.values().flatten().map(|it| it.rows).sum::<u64>(), 50);
 
     // A fork's file is scrubbed like any other.
     let (disk, folder) = (lab.site(EAST).disk, Path::new("cold-global/forks"));
@@ -83,11 +81,8 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
             assert_eq!(counts(&lab, region).await, (50, 50), "{region}");
         }
     }
-    assert!(
-        !run_import_job(&lab, WEST, ImportJob::Revert(ImportNote { reverts: true, ..note(1) }))
-            .await
-            .has_more
-    );
+    let revert = ImportJob::Revert(ImportNote { reverts: true, ..note(1) });
+    assert!(!run_import_job(&lab, WEST, revert).await.has_more);
     assert_eq!(counts(&lab, EU).await, (0, 0));
 
     // A later merge does not bring back what was reverted.

@@ -6,6 +6,8 @@ use rusqlite::Connection;
 use std::os::unix::fs::FileExt;
 
 const PAGE_BYTES: u64 = 4096;
+const CORRUPT_ENTRIES: &str =
+    "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB)";
 
 fn store(lab: &TestWorkers, region: &str, scope: &ScopeId) -> PathBuf {
     let name =
@@ -61,14 +63,14 @@ async fn a_holder_does_not_trust_damaged_ids() {
 async fn damage_to_any_table_of_a_running_store_is_repaired() {
     let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(130, &[BTC]).await;
-    let corrupted_entry = "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB) WHERE number = 2";
+    let corrupted_entry = format!("{CORRUPT_ENTRIES} WHERE number = 2");
     let edits = [
         (cold(), "DELETE FROM ids WHERE seq = (SELECT min(seq) FROM ids)"),
         (cold(), "UPDATE file SET until = 5 WHERE name = 'trades'"),
         (cold(), "UPDATE settings SET keep_s = 1 WHERE name = 'trades'"),
         (cold(), "UPDATE region SET name = 'x' || name WHERE true"),
         (cold(), "UPDATE batch SET bytes = CAST(bytes || x'00' AS BLOB) WHERE seq = 3"),
-        (cold(), corrupted_entry),
+        (cold(), corrupted_entry.as_str()),
         (cold(), "DELETE FROM version WHERE name = 'trades' AND number = 1"),
         (cold(), "DROP TABLE settings"),
         (warm(), "UPDATE ids SET ids = x'00' WHERE true"),
@@ -96,17 +98,12 @@ async fn a_damaged_record_or_version_is_never_sent_to_another_region() {
     let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(20, &[BTC]).await;
     let path = store(&lab, EAST, &cold());
-    edit(
-        &path,
-        "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB) WHERE true",
-    );
+    edit(&path, &format!("{CORRUPT_ENTRIES} WHERE true"));
     edit(&path, "UPDATE batch SET bytes = CAST(bytes || x'00' AS BLOB) WHERE seq = 2");
     let (page, records) = lab.site(EAST).tables().copier.versions.run_query_blocking(|store| {
         use crate::storage::fenced_log::store::Store as _;
-        (
-            store.row_snapshot().unwrap().page(None, usize::MAX).err(),
-            store.records(0, 2, usize::MAX).err(),
-        )
+        let page = store.row_snapshot().unwrap().page(None, usize::MAX);
+        (page.err(), store.records(0, 2, usize::MAX).err())
     });
     assert!(page.unwrap().is_damage() && records.unwrap().is_damage());
 }
@@ -193,10 +190,8 @@ async fn no_space_for_a_store_or_a_table_is_reported_as_a_full_disk() {
     limit(1);
     lab.site(WEST).disk.set_capacity(Some(0));
     lab.run(60, &[BTC]).await;
-    assert_eq!(
-        [disk(EAST).await, disk(WEST).await, disk(EU).await],
-        [DiskState::Full, DiskState::Full, DiskState::Ok]
-    );
+    let disks = [disk(EAST).await, disk(WEST).await, disk(EU).await];
+    assert_eq!(disks, [DiskState::Full, DiskState::Full, DiskState::Ok]);
     limit(1 << 30);
     lab.site(WEST).disk.set_capacity(None);
     assert_recovered(&lab).await;

@@ -1,6 +1,7 @@
 //! Exports and installs row snapshots, for a region that lags by more records than are retained.
 
 use super::{Inner, Sink, SinkError};
+use crate::lock;
 use crate::storage::fenced_log::fork;
 use crate::storage::fenced_log::log::{ChainError, LogError};
 use crate::storage::fenced_log::record::BatchHeader;
@@ -10,7 +11,7 @@ use cryptorun_core::model::scope::Epoch;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::boxed;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// A snapshot of a sink's rows at one position, for another region to copy.
 #[derive(Clone)]
@@ -47,10 +48,7 @@ impl Sink {
         bytes_max: usize,
     ) -> Result<RowPage, SinkError> {
         let rows = Arc::clone(&copy.rows);
-        let read = move || {
-            let rows = rows.lock().unwrap_or_else(PoisonError::into_inner);
-            rows.page(after.as_deref(), bytes_max)
-        };
+        let read = move || lock(&rows).page(after.as_deref(), bytes_max);
         Ok(self.0.run_blocking(read).await??)
     }
 

@@ -47,14 +47,8 @@ pub struct SinkConfig<'a> {
 fn restore_fork_journal_entries(log: &RecordLog, forks: &ForkStore, at: Timestamp) {
     for Fork { token, from_seq, to_seq, rows, .. } in forks.list() {
         if !log.with_journal(|journal| journal.has_forked(token, from_seq, to_seq)) {
-            log.add_journal_entry(JournalEntry {
-                token,
-                fate: Fate::Forked,
-                from_seq,
-                to_seq,
-                rows,
-                at,
-            });
+            let fate = Fate::Forked;
+            log.add_journal_entry(JournalEntry { token, fate, from_seq, to_seq, rows, at });
         }
     }
 }
@@ -110,14 +104,9 @@ impl Sink {
         let was_set_aside = findings.damage(StoredPart::Store).is_some();
         let log = open_log(&platform.disk, &config, &start, driver)
             .map_err(|source| SinkOpenError::Log { scope: scope.clone(), source })?;
-        let forks = ForkStore::open(
-            platform.disk.as_ref(),
-            &config.dir.join("forks"),
-            scope,
-            region,
-            &findings,
-        )
-        .map_err(|source| SinkOpenError::Forks { scope: scope.clone(), source })?;
+        let forks =
+            ForkStore::open(&*platform.disk, &config.dir.join("forks"), scope, region, &findings)
+                .map_err(|source| SinkOpenError::Forks { scope: scope.clone(), source })?;
         let at = Timestamp { wall: platform.clock.wall(), boot_ns: platform.clock.boot().0 };
         restore_fork_journal_entries(&log, &forks, at);
         let SinkConfig { store, validate_record, .. } = config;

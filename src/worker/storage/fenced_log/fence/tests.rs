@@ -1,10 +1,10 @@
 use super::*;
-use crate::storage::fenced_log::record::BatchKind;
+use crate::app::assembly::testkit::{EAST, WEST};
+use crate::storage::fenced_log::record::BatchKind::{self, Barrier, Data, EpochStart, Reopen};
 use crate::storage::findings::StoredPart;
 use crate::tiers::warm::batch::tests::{batch, row};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::store::CandleDigest;
-use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{Stamp, WallTime};
 use cryptorun_platform::clock::ManualClock;
@@ -16,6 +16,8 @@ use proptest::prelude::*;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+
+const SLOW_SYNC: Duration = Duration::from_millis(50);
 
 /// A sink together with its candle store.
 #[derive(Clone)]
@@ -94,10 +96,10 @@ pub(crate) fn token(epoch: u64) -> Token {
 pub(crate) fn epoch_of(epoch: u64, region: &str, start: Position) -> Epoch {
     Epoch {
         token: token(epoch),
-        region: RegionName::from(region),
+        region: region.into(),
         start,
         at: Stamp::default(),
-        promotion: None::<PromotionId>,
+        promotion: None,
     }
 }
 
@@ -130,7 +132,7 @@ async fn write_with_lease(
     is_lease_valid: LeaseCheck,
 ) -> Result<ChainEntry, SinkError> {
     let rows = match kind {
-        BatchKind::Data => vec![row("BTC/USD", minute, 10 + minute.cast_signed())],
+        Data => vec![row("BTC/USD", minute, 10 + minute.cast_signed())],
         _ => Vec::new(),
     };
     sink.write(token(epoch), move |prev| batch(token(epoch), prev, kind, rows), is_lease_valid)
@@ -141,8 +143,15 @@ async fn write_with_lease(
 pub(crate) async fn begin_epoch(sink: &Sink, epoch: u64, region: &str) -> Epoch {
     let begun = epoch_of(epoch, region, sink.view().end);
     sink.acknowledge(vec![begun.clone()]).await.unwrap();
-    write(sink, epoch, BatchKind::EpochStart, 0).await.unwrap();
+    write(sink, epoch, EpochStart, 0).await.unwrap();
     begun
+}
+
+/// Opens a sink on the host, and begins epoch 1.
+async fn holder(host: Host) -> (Host, CandleSink) {
+    let sink = host.open().unwrap();
+    begin_epoch(&sink, 1, EAST).await;
+    (host, sink)
 }
 
 async fn records(sink: &Sink, after: Position) -> Vec<Bytes> {
@@ -161,13 +170,11 @@ fn ranges_with_fate(sink: &Sink, fate: Fate) -> Vec<(Token, u64, u64, u64)> {
 
 #[tokio::test(start_paused = true)]
 async fn lower_token_is_rejected_counted_and_kept_as_a_fork() {
-    let host = Host::new("us-east-1");
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
-    write(&sink, 1, BatchKind::Data, 1).await.unwrap();
+    let (_host, sink) = holder(Host::new(EAST)).await;
+    write(&sink, 1, Data, 1).await.unwrap();
     let sealed = sink.seal(token(2)).await.unwrap();
     assert_eq!(sealed.end.seq, 2);
-    let refused = write(&sink, 1, BatchKind::Data, 2).await;
+    let refused = write(&sink, 1, Data, 2).await;
     assert!(matches!(refused, Err(SinkError::Fenced { presented, current })
         if presented == token(1) && current == token(2)));
     assert_eq!(sink.view().rejected_writes, 1);
@@ -176,26 +183,18 @@ async fn lower_token_is_rejected_counted_and_kept_as_a_fork() {
     let fork = &sink.view().forks[0];
     assert_eq!((fork.name.as_str(), fork.rows), ("warm-global-0.1-us-east-1", 1));
     // The reserved token cannot write either until it is granted.
-    assert!(matches!(
-        write(&sink, 2, BatchKind::EpochStart, 0).await,
-        Err(SinkError::Sealed { .. })
-    ));
-    assert!(matches!(
-        write(&sink, 9, BatchKind::EpochStart, 0).await,
-        Err(SinkError::NotGranted { .. })
-    ));
-    sink.acknowledge(vec![epoch_of(2, "us-east-1", sealed.end)]).await.unwrap();
-    write(&sink, 2, BatchKind::EpochStart, 0).await.unwrap();
+    assert!(matches!(write(&sink, 2, EpochStart, 0).await, Err(SinkError::Sealed { .. })));
+    assert!(matches!(write(&sink, 9, EpochStart, 0).await, Err(SinkError::NotGranted { .. })));
+    sink.acknowledge(vec![epoch_of(2, EAST, sealed.end)]).await.unwrap();
+    write(&sink, 2, EpochStart, 0).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn fork_journal_entry_lost_in_a_crash_is_restored_once() {
-    let mut host = Host::new("us-east-1");
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
-    write(&sink, 1, BatchKind::Data, 1).await.unwrap();
+    let (mut host, sink) = holder(Host::new(EAST)).await;
+    write(&sink, 1, Data, 1).await.unwrap();
     sink.seal(token(2)).await.unwrap();
-    assert!(write(&sink, 1, BatchKind::Data, 2).await.is_err());
+    assert!(write(&sink, 1, Data, 2).await.is_err());
     for _ in 0..2 {
         host.crash(Keep::Nothing);
         let sink = host.open().unwrap();
@@ -208,34 +207,26 @@ async fn fork_journal_entry_lost_in_a_crash_is_restored_once() {
 
 #[tokio::test(start_paused = true)]
 async fn the_highest_token_survives_a_power_cut() {
-    let mut host = Host::new("us-east-1");
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
+    let (mut host, sink) = holder(Host::new(EAST)).await;
     sink.seal(token(5)).await.unwrap();
     host.crash(Keep::Nothing);
     let sink = host.open().unwrap();
     assert_eq!(sink.view().highest_token, token(5));
-    assert!(matches!(write(&sink, 1, BatchKind::Data, 1).await, Err(SinkError::Fenced { .. })));
+    assert!(matches!(write(&sink, 1, Data, 1).await, Err(SinkError::Fenced { .. })));
 }
 
 #[tokio::test(start_paused = true)]
 async fn seal_waits_for_the_write_in_flight_and_includes_it() {
-    let mut host = Host::new("us-east-1");
-    host.sync_delay = Duration::from_millis(50);
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
+    let (_host, sink) = holder(Host { sync_delay: SLOW_SYNC, ..Host::new(EAST) }).await;
     let (wrote, sealed) =
-        tokio::join!(write(&sink, 1, BatchKind::Data, 1), async { sink.seal(token(2)).await });
+        tokio::join!(write(&sink, 1, Data, 1), async { sink.seal(token(2)).await });
     assert_eq!(wrote.unwrap().position, sealed.unwrap().end);
 }
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_write_still_completes() {
-    let mut host = Host::new("us-east-1");
-    host.sync_delay = Duration::from_millis(50);
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
-    let impatient = write(&sink, 1, BatchKind::Data, 1);
+    let (_host, sink) = holder(Host { sync_delay: SLOW_SYNC, ..Host::new(EAST) }).await;
+    let impatient = write(&sink, 1, Data, 1);
     assert!(tokio::time::timeout(Duration::from_millis(10), impatient).await.is_err());
     let sealed = sink.seal(token(2)).await.unwrap();
     assert_eq!(sealed.end.seq, 2, "the write ended by itself, before the seal");
@@ -244,13 +235,11 @@ async fn cancelled_write_still_completes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_ends_during_the_sync_leaves_a_fork_and_nothing_visible() {
-    let mut host = Host::new("us-east-1");
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
-    let end = write(&sink, 1, BatchKind::Data, 1).await.unwrap().position;
-    let late = write_with_lease(&sink, 1, BatchKind::Data, 2, valid_for_checks(1)).await;
+    let (mut host, sink) = holder(Host::new(EAST)).await;
+    let end = write(&sink, 1, Data, 1).await.unwrap().position;
+    let late = write_with_lease(&sink, 1, Data, 2, valid_for_checks(1)).await;
     assert!(matches!(late, Err(SinkError::Late { synced: true, .. })));
-    let early = write_with_lease(&sink, 1, BatchKind::Data, 3, valid_for_checks(0)).await;
+    let early = write_with_lease(&sink, 1, Data, 3, valid_for_checks(0)).await;
     assert!(matches!(early, Err(SinkError::Late { synced: false, .. })));
     for reopened in [false, true] {
         if reopened {
@@ -266,20 +255,20 @@ async fn a_lease_that_ends_during_the_sync_leaves_a_fork_and_nothing_visible() {
 
 #[tokio::test(start_paused = true)]
 async fn late_record_on_a_full_disk_blocks_writes_and_seals() {
-    let mut host = Host::new("us-east-1");
+    let mut host = Host::new(EAST);
     let sink = host.open().unwrap();
-    let first = begin_epoch(&sink, 1, "us-east-1").await;
-    let end = write(&sink, 1, BatchKind::Data, 1).await.unwrap().position;
+    let first = begin_epoch(&sink, 1, EAST).await;
+    let end = write(&sink, 1, Data, 1).await.unwrap().position;
     host.disk.set_capacity(Some(0)); // The log's current segment is already allocated.
-    let late = write_with_lease(&sink, 1, BatchKind::Data, 2, valid_for_checks(1)).await;
+    let late = write_with_lease(&sink, 1, Data, 2, valid_for_checks(1)).await;
     assert!(matches!(late, Err(SinkError::Fork(_))), "{late:?}");
-    assert!(matches!(write(&sink, 1, BatchKind::Data, 3).await, Err(SinkError::Fork(_))));
+    assert!(matches!(write(&sink, 1, Data, 3).await, Err(SinkError::Fork(_))));
     assert!(matches!(sink.acknowledge(vec![first]).await, Err(SinkError::Fork(_))));
     assert!(matches!(sink.seal(token(2)).await, Err(SinkError::Fork(_))));
     assert_eq!(sink.view().end, end);
 
     host.disk.set_capacity(None);
-    let next = write(&sink, 1, BatchKind::Data, 4).await.unwrap();
+    let next = write(&sink, 1, Data, 4).await.unwrap();
     assert_eq!(next.position.seq, end.seq + 1);
     assert_eq!(sink.view().forks[0].rows, 1);
     let before = digest(&sink).await;
@@ -290,16 +279,14 @@ async fn late_record_on_a_full_disk_blocks_writes_and_seals() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_reopen_or_higher_token_may_follow_a_barrier() {
-    let host = Host::new("us-east-1");
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
-    write(&sink, 1, BatchKind::Barrier, 0).await.unwrap();
-    let behind = write(&sink, 1, BatchKind::Data, 1).await;
+    let (_host, sink) = holder(Host::new(EAST)).await;
+    write(&sink, 1, Barrier, 0).await.unwrap();
+    let behind = write(&sink, 1, Data, 1).await;
     assert!(matches!(behind, Err(SinkError::Chain(ChainError::AfterBarrier { seq: 3, .. }))));
-    write(&sink, 1, BatchKind::Reopen, 0).await.unwrap();
-    write(&sink, 1, BatchKind::Data, 1).await.unwrap();
-    write(&sink, 1, BatchKind::Barrier, 0).await.unwrap();
-    begin_epoch(&sink, 2, "us-east-1").await;
+    write(&sink, 1, Reopen, 0).await.unwrap();
+    write(&sink, 1, Data, 1).await.unwrap();
+    write(&sink, 1, Barrier, 0).await.unwrap();
+    begin_epoch(&sink, 2, EAST).await;
 }
 
 /// Two regions after a failover in which the promoted west lacked the east's last two records.
@@ -311,27 +298,26 @@ struct Split {
 
 async fn split(east: &Host, west: &Host) -> Split {
     let (east, west) = (east.open().unwrap(), west.open().unwrap());
-    let first = begin_epoch(&east, 1, "us-east-1").await;
+    let first = begin_epoch(&east, 1, EAST).await;
     for minute in 1..=2 {
-        write(&east, 1, BatchKind::Data, minute).await.unwrap();
+        write(&east, 1, Data, minute).await.unwrap();
     }
     west.acknowledge(vec![first.clone()]).await.unwrap();
     west.follow(records(&east, Position::START).await, vec![first.clone()]).await.unwrap();
     for minute in 2..=3 {
-        write(&east, 1, BatchKind::Data, minute).await.unwrap();
+        write(&east, 1, Data, minute).await.unwrap();
     }
     let start = west.seal(token(2)).await.unwrap().end;
-    let epochs = vec![first, epoch_of(2, "us-west-2", start)];
+    let epochs = vec![first, epoch_of(2, WEST, start)];
     west.acknowledge(epochs.clone()).await.unwrap();
-    write(&west, 2, BatchKind::EpochStart, 0).await.unwrap();
-    write(&west, 2, BatchKind::Data, 7).await.unwrap();
+    write(&west, 2, EpochStart, 0).await.unwrap();
+    write(&west, 2, Data, 7).await.unwrap();
     Split { east, west, epochs }
 }
 
 #[tokio::test(start_paused = true)]
 async fn former_holder_cuts_its_fork_and_converges() {
-    let (host, other) = (Host::new("us-east-1"), Host::new("us-west-2"));
-    let Split { east, west, epochs } = split(&host, &other).await;
+    let Split { east, west, epochs } = split(&Host::new(EAST), &Host::new(WEST)).await;
     // The west rejects the east's late records, even before the east learns of the new epoch.
     let late = records(&east, west.view().last.map(|_| epochs[1].start).unwrap()).await;
     let refused = west.follow(late, epochs.clone()).await;
@@ -351,7 +337,7 @@ async fn former_holder_cuts_its_fork_and_converges() {
 #[tokio::test(start_paused = true)]
 async fn cut_interrupted_by_a_crash_is_repeated_after_restart() {
     for changes in 0..40 {
-        let (mut host, other) = (Host::new("us-east-1"), Host::new("us-west-2"));
+        let (mut host, other) = (Host::new(EAST), Host::new(WEST));
         let Split { east, west, epochs } = split(&host, &other).await;
         host.disk.fail_after(changes, DiskFault::Io);
         let done = east.acknowledge(epochs.clone()).await.is_ok();
@@ -373,10 +359,9 @@ async fn cut_interrupted_by_a_crash_is_repeated_after_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn tail_of_a_sealed_sink_is_adopted_unchanged() {
-    let (host, other) = (Host::new("us-east-1"), Host::new("us-west-2"));
-    let (east, west) = (host.open().unwrap(), other.open().unwrap());
-    let first = begin_epoch(&east, 1, "us-east-1").await;
-    write(&east, 1, BatchKind::Data, 1).await.unwrap();
+    let (east, west) = (Host::new(EAST).open().unwrap(), Host::new(WEST).open().unwrap());
+    let first = begin_epoch(&east, 1, EAST).await;
+    write(&east, 1, Data, 1).await.unwrap();
     west.acknowledge(vec![first.clone()]).await.unwrap();
     let to = east.seal(token(2)).await.unwrap().end;
     assert_eq!(west.seal(token(2)).await.unwrap().end.seq, 0);
@@ -391,8 +376,8 @@ async fn tail_of_a_sealed_sink_is_adopted_unchanged() {
     assert_eq!(west.view().end, to);
     assert_eq!(digest(&west).await, digest(&east).await);
     assert_eq!(ranges_with_fate(&west, Fate::Visible), []);
-    west.acknowledge(vec![first, epoch_of(2, "us-west-2", to)]).await.unwrap();
-    write(&west, 2, BatchKind::EpochStart, 0).await.unwrap();
+    west.acknowledge(vec![first, epoch_of(2, WEST, to)]).await.unwrap();
+    write(&west, 2, EpochStart, 0).await.unwrap();
     assert_eq!(ranges_with_fate(&west, Fate::Visible), [(token(2), 3, 3, 0)]);
 }
 
@@ -401,16 +386,15 @@ async fn acknowledged_writes_survive_a_crash_at_any_disk_operation() {
     let mut reached_the_end = false;
     for changes in 0..60 {
         for keep in [Keep::Nothing, Keep::Torn { bytes: 77 }, Keep::Sectors { seed: changes }] {
-            let mut host = Host::new("us-east-1");
+            let mut host = Host::new(EAST);
             host.disk.fail_after(changes, DiskFault::Io);
             let mut acknowledged = Position::START;
             let mut fenced = Token::NONE;
             if let Ok(sink) = host.open() {
-                let first = epoch_of(1, "us-east-1", Position::START);
+                let first = epoch_of(1, EAST, Position::START);
                 if sink.acknowledge(vec![first]).await.is_ok() {
                     fenced = token(1);
-                    let steps =
-                        [(BatchKind::EpochStart, 0), (BatchKind::Data, 1), (BatchKind::Data, 1)];
+                    let steps = [(EpochStart, 0), (Data, 1), (Data, 1)];
                     for (kind, minute) in steps {
                         if let Ok(entry) = write(&sink, 1, kind, minute).await {
                             acknowledged = entry.position;
@@ -462,7 +446,7 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
-            let mut host = Host::new("us-east-1");
+            let mut host = Host::new(EAST);
             let mut sink = host.open().unwrap();
             let mut highest = Token::NONE;
             for act in acts {
@@ -470,16 +454,16 @@ proptest! {
                 match act {
                     Action::Write(epoch) => {
                         let opened = sink.view().last.is_some_and(|l| l.token == token(epoch));
-                        let kind = if opened { BatchKind::Data } else { BatchKind::EpochStart };
+                        let kind = if opened { Data } else { EpochStart };
                         let _ = write(&sink, epoch, kind, 1).await;
                     }
                     Action::Late(epoch) => {
-                        let _ = write_with_lease(&sink, epoch, BatchKind::Data, 2, valid_for_checks(1)).await;
+                        let _ = write_with_lease(&sink, epoch, Data, 2, valid_for_checks(1)).await;
                     }
                     Action::Seal(epoch) => drop(sink.seal(token(epoch)).await),
                     Action::Grant(epoch) => {
                         if token(epoch) >= sink.view().highest_token {
-                            let begun = epoch_of(epoch, "us-east-1", sink.view().end);
+                            let begun = epoch_of(epoch, EAST, sink.view().end);
                             sink.acknowledge(vec![begun]).await.unwrap();
                         }
                     }
@@ -506,7 +490,7 @@ proptest! {
 /// Writes until the disk has no space for another segment. Returns the number of successful writes and the error.
 async fn write_until_full(sink: &Sink, epoch: u64) -> (u64, SinkError) {
     for minute in 1.. {
-        match write(sink, epoch, BatchKind::Data, minute).await {
+        match write(sink, epoch, Data, minute).await {
             Ok(_) => {}
             Err(error) => return (minute - 1, error),
         }
@@ -516,10 +500,10 @@ async fn write_until_full(sink: &Sink, epoch: u64) -> (u64, SinkError) {
 
 #[tokio::test(start_paused = true)]
 async fn full_disk_rejects_records_allows_a_seal_and_recovers() {
-    let mut host = Host::new("us-east-1");
+    let mut host = Host::new(EAST);
     host.disk.set_capacity(Some(2 * (64 << 10) + 1000));
     let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
+    begin_epoch(&sink, 1, EAST).await;
     let (written, error) = write_until_full(&sink, 1).await;
     let SinkError::Full(short) = error else { panic!("{error}") };
     assert_eq!(short.path, Path::new("warm-global/log"));
@@ -532,10 +516,10 @@ async fn full_disk_rejects_records_allows_a_seal_and_recovers() {
 
     host.disk.set_capacity(None);
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let epoch = epoch_of(2, "us-east-1", end);
+    let epoch = epoch_of(2, EAST, end);
     sink.acknowledge(vec![epoch]).await.unwrap();
-    write(&sink, 2, BatchKind::EpochStart, 0).await.unwrap();
-    write(&sink, 2, BatchKind::Data, 500).await.unwrap();
+    write(&sink, 2, EpochStart, 0).await.unwrap();
+    write(&sink, 2, Data, 500).await.unwrap();
     let before = digest(&sink).await;
     host.crash(Keep::Nothing);
     assert_eq!(digest(&host.open().unwrap()).await, before);
@@ -544,26 +528,22 @@ async fn full_disk_rejects_records_allows_a_seal_and_recovers() {
 /// A record that SQLite rejected stays in the chain, and the store applies it with the next record.
 #[tokio::test(start_paused = true)]
 async fn failed_store_is_degraded_and_catches_up_on_next_write() {
-    let host = Host::new("us-east-1");
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
-    write(&sink, 1, BatchKind::Data, 1).await.unwrap();
+    let (_host, sink) = holder(Host::new(EAST)).await;
+    write(&sink, 1, Data, 1).await.unwrap();
     let rename = |from: &'static str, to: &'static str| {
         sink.candles.query(move |store| {
-            store
-                .connection()
-                .execute_batch(&format!("ALTER TABLE {from} RENAME TO {to}"))
-                .unwrap();
+            let sql = format!("ALTER TABLE {from} RENAME TO {to}");
+            store.connection().execute_batch(&sql).unwrap();
             Ok(())
         })
     };
     rename("candle", "gone").await.unwrap();
-    write(&sink, 1, BatchKind::Data, 2).await.unwrap_err();
+    write(&sink, 1, Data, 2).await.unwrap_err();
     assert!(sink.view().degraded.is_some());
-    write(&sink, 1, BatchKind::Data, 3).await.unwrap_err();
+    write(&sink, 1, Data, 3).await.unwrap_err();
     assert_eq!(sink.view().end.seq, 3, "nothing follows a record that the store lacks");
     rename("gone", "candle").await.unwrap();
-    write(&sink, 1, BatchKind::Data, 4).await.unwrap();
+    write(&sink, 1, Data, 4).await.unwrap();
     assert_eq!(sink.view().degraded, None);
     let CandleDigest { position, rows, .. } = digest(&sink).await;
     assert_eq!((position, rows), (sink.view().end, 3));
@@ -578,14 +558,14 @@ fn segment_count(host: &Host) -> usize {
 #[tokio::test(start_paused = true)]
 async fn shortening_bounds_the_log_without_losing_state() {
     let folder = tempfile::tempdir().unwrap();
-    let mut host = Host::new("us-east-1");
+    let mut host = Host::new(EAST);
     host.store = Some(folder.path().join("candles.sqlite"));
     let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
-    write_with_lease(&sink, 1, BatchKind::Data, 1, valid_for_checks(1)).await.unwrap_err();
+    begin_epoch(&sink, 1, EAST).await;
+    write_with_lease(&sink, 1, Data, 1, valid_for_checks(1)).await.unwrap_err();
     let mut read = Vec::new();
     for minute in 1..=2_100 {
-        write(&sink, 1, BatchKind::Data, minute).await.unwrap();
+        write(&sink, 1, Data, minute).await.unwrap();
         if minute % 700 == 0 {
             read.push(segment_count(&host));
         }
@@ -594,10 +574,8 @@ async fn shortening_bounds_the_log_without_losing_state() {
             sink.enable_log_shortening();
         }
     }
-    assert!(
-        read[1] > read[0] + 2 && read[2] <= read[0] + 2,
-        "segments after 700, 1400 and 2100 batches: {read:?}"
-    );
+    let is_bounded = read[1] > read[0] + 2 && read[2] <= read[0] + 2;
+    assert!(is_bounded, "segments after 700, 1400 and 2100 batches: {read:?}");
     let (view, journal, expected_digest) = (sink.view(), sink.journal(), digest(&sink).await);
     let all = records(&sink, Position::START).await;
     drop(sink);
@@ -608,27 +586,24 @@ async fn shortening_bounds_the_log_without_losing_state() {
     assert_eq!(again.journal(), journal);
     assert_eq!(digest(&again).await, expected_digest);
     assert_eq!(records(&again, Position::START).await, all);
-    write(&again, 1, BatchKind::Data, 3_000).await.unwrap();
+    write(&again, 1, Data, 3_000).await.unwrap();
     drop(again);
     host.crash(Keep::Nothing);
 
     std::fs::remove_file(host.store.as_ref().unwrap()).unwrap();
     let empty = host.open().unwrap();
-    assert!(
-        empty.view().degraded.is_some() && empty.findings().damage(StoredPart::Store).is_some()
-    );
+    assert!(empty.view().degraded.is_some());
+    assert!(empty.findings().damage(StoredPart::Store).is_some());
     assert!(matches!(empty.candles.digest().await, Err(StoreError::Withheld { .. })));
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_store_is_rebuilt_from_the_log_on_disk() {
-    let mut host = Host::new("us-east-1");
-    let sink = host.open().unwrap();
-    begin_epoch(&sink, 1, "us-east-1").await;
+    let (mut host, sink) = holder(Host::new(EAST)).await;
     // This record is synced and then cut. The replay must not restore it.
-    write_with_lease(&sink, 1, BatchKind::Data, 9_000, valid_for_checks(1)).await.unwrap_err();
+    write_with_lease(&sink, 1, Data, 9_000, valid_for_checks(1)).await.unwrap_err();
     for minute in 1..=700 {
-        write(&sink, 1, BatchKind::Data, minute).await.unwrap();
+        write(&sink, 1, Data, minute).await.unwrap();
     }
     let expected_digest = digest(&sink).await;
     drop(sink);
@@ -647,7 +622,7 @@ pub(crate) async fn sink_with_history(
     for hour in 1..=hours {
         let make = move |prev| {
             let rows = vec![row("BTC/USD", hour, 10), row("ETH/USD", hour, 20)];
-            let mut made = batch(token(1), prev, BatchKind::Data, rows);
+            let mut made = batch(token(1), prev, Data, rows);
             made.header.sealed_at = WallTime(hour * 3_600_000);
             made
         };
@@ -658,12 +633,12 @@ pub(crate) async fn sink_with_history(
 
 #[tokio::test(start_paused = true)]
 async fn installing_copied_rows_is_atomic_across_a_crash() {
-    let (source, epoch) = sink_with_history(&Host::new("us-east-1"), "us-east-1", 700).await;
+    let (source, epoch) = sink_with_history(&Host::new(EAST), EAST, 700).await;
     let gone = source.read(Position::START, usize::MAX).await;
     assert!(matches!(gone, Err(SinkError::TooOld { oldest }) if oldest > 100), "{gone:?}");
     for is_on_the_disk in [false, true] {
         let folder = tempfile::tempdir().unwrap();
-        let mut host = Host::new("us-west-2");
+        let mut host = Host::new(WEST);
         host.store = Some(folder.path().join("candles.sqlite"));
         let sink = host.open().unwrap();
         sink.acknowledge(vec![epoch.clone()]).await.unwrap();
@@ -693,11 +668,9 @@ async fn installing_copied_rows_is_atomic_across_a_crash() {
         assert_eq!((again.view().end, digest(&again).await.position), (end, end));
         if is_on_the_disk {
             assert_eq!(digest(&again).await, digest(&source).await);
-            assert_eq!(
-                (again.view().rows, again.view().highest_token),
-                (source.view().rows, token(1))
-            );
-            let more = write(&source, 1, BatchKind::Data, 9_000).await.unwrap();
+            assert_eq!(again.view().rows, source.view().rows);
+            assert_eq!(again.view().highest_token, token(1));
+            let more = write(&source, 1, Data, 9_000).await.unwrap();
             let new_records = records(&source, at).await;
             assert_eq!(again.follow(new_records, vec![epoch.clone()]).await.unwrap(), 1);
             assert_eq!(again.view().end, more.position);

@@ -4,9 +4,11 @@
 //! worse off than one that lost its disk: it replicates from other regions, and the cluster's directives restore its
 //! fence and cuts.
 
-use super::{ChainEntry, FILLER, LogError, MemoryState, Origin, RECORD, RecordLog, encode_entry};
+use super::{
+    ChainEntry, Draft, FILLER, LogError, MemoryState, Origin, RECORD, RecordLog, encode_entry,
+};
 use crate::storage::fenced_log::journal::Timestamp;
-use crate::storage::fenced_log::record::{decode_header, position_after};
+use crate::storage::fenced_log::record::decode_header;
 use crate::storage::fenced_log::start::LogStart;
 use bytes::Bytes;
 use cryptorun_platform::segments::{LogOffset, SegmentReadError};
@@ -98,19 +100,9 @@ impl MemoryState {
                 if is_fork || header.seq() > to {
                     break;
                 }
-                let (position, presented_token) =
-                    (position_after(header.prev, &bytes), header.token);
                 let (origin, at) = (Origin::Replicated, Timestamp::default());
-                self.push_recovered(ChainEntry {
-                    position,
-                    header,
-                    bytes,
-                    origin,
-                    presented_token,
-                    at,
-                    rows: 0,
-                    log_offset,
-                });
+                let draft = Draft { bytes, origin, presented_token: header.token, at };
+                self.push_recovered(ChainEntry::new(draft, header, 0, log_offset));
             }
             if self.end() == end {
                 break;

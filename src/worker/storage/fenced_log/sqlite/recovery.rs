@@ -56,24 +56,19 @@ impl<T: TierTables> Recovery for SqliteStore<T> {
 
     fn repair(&mut self, fault: &StoreFault) -> Result<(), StoreError> {
         self.ensure_readable()?;
-        let repair = |db: &mut Connection| {
-            let tx = db.transaction()?;
-            match fault {
-                StoreFault::File(cause) => return Err(corrupt(cause.clone())),
-                StoreFault::Records { to, .. } => {
-                    tx.execute("DELETE FROM batch WHERE seq <= ?1", [to])?;
-                }
-                StoreFault::Tables(_) => {
-                    let mut damaged = Vec::new();
-                    for table in T::CHECKSUMMED {
-                        damaged.extend((!table.is_intact(&tx, None)?).then_some(table.table));
-                    }
-                    reindex::<T>(&tx, &damaged)?;
-                }
+        self.transact(|tx| match fault {
+            StoreFault::File(cause) => Err(corrupt(cause.clone())),
+            StoreFault::Records { to, .. } => {
+                tx.execute("DELETE FROM batch WHERE seq <= ?1", [to]).map(drop)
             }
-            tx.commit()
-        };
-        repair(&mut self.db).map_err(|source| self.classify_error(source))?;
+            StoreFault::Tables(_) => {
+                let mut damaged = Vec::new();
+                for table in T::CHECKSUMMED {
+                    damaged.extend((!table.is_intact(tx, None)?).then_some(table.table));
+                }
+                reindex::<T>(tx, &damaged)
+            }
+        })?;
         self.observer.on_replaced();
         Ok(())
     }
@@ -158,11 +153,6 @@ impl<T: TierTables> SqliteStore<T> {
         let made = remove(path).and_then(|()| private::ensure_file(path));
         made.map_err(|source| StoreError::of_file(path, source))?;
         Self::open_intact(path)
-    }
-
-    fn open_intact(path: &Path) -> Result<Self, StoreError> {
-        let opened = connect(path, Default::default()).and_then(|db| Self::set_up(db, path));
-        opened.map_err(|source| at(path, source))
     }
 }
 
