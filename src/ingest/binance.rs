@@ -4,6 +4,7 @@
 //! them by id, so each missing trade is known and can be fetched. A book starts from a REST snapshot, and each update
 //! names the range of update ids that it covers.
 
+use super::fields::{FieldParser, read, scale_of_step, symbol_of_assets};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,7 +13,6 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::decimal::SCALE_MAX;
-use super::fields::{FieldParser, read, scale_of_step};
 use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
@@ -41,7 +41,6 @@ pub struct Binance {
 /// A WebSocket message: stream data, or the response to a request.
 #[derive(Deserialize)]
 struct Envelope<'a> {
-    #[serde(borrow)]
     stream: Option<&'a str>,
     #[serde(borrow)]
     data: Option<&'a RawValue>,
@@ -57,12 +56,10 @@ struct Refusal {
 
 #[derive(Deserialize)]
 struct TradeData<'a> {
-    #[serde(borrow, default)]
+    #[serde(default)]
     s: &'a str,
     a: u64,
-    #[serde(borrow)]
     p: &'a str,
-    #[serde(borrow)]
     q: &'a str,
     #[serde(rename = "T")]
     at_ms: u64,
@@ -74,7 +71,6 @@ struct TradeData<'a> {
 struct DepthData<'a> {
     #[serde(rename = "E")]
     at_ms: u64,
-    #[serde(borrow)]
     s: &'a str,
     #[serde(rename = "U")]
     first: u64,
@@ -144,22 +140,16 @@ impl Binance {
         let refusal = envelope.error.map(|error| error.msg).or(envelope.msg);
         match (envelope.id, pending, refusal) {
             (_, Some((channel, symbols)), Some(reason)) => {
-                out.push(VenueEvent::RequestRefused {
-                    channel,
-                    symbols,
-                    reason,
-                    is_rate_limit: false,
-                });
+                let is_rate_limit = false;
+                out.push(VenueEvent::RequestRefused { channel, symbols, reason, is_rate_limit });
             }
             (_, None, Some(reason)) => {
                 out.push(VenueEvent::Refused { channel: None, symbol: None, reason });
             }
             (_, Some((channel, symbols)), None) => {
-                out.extend(
-                    symbols
-                        .into_iter()
-                        .map(|symbol| VenueEvent::Subscribed { channel, symbol: Some(symbol) }),
-                );
+                for symbol in symbols {
+                    out.push(VenueEvent::Subscribed { channel, symbol: Some(symbol) });
+                }
             }
             (Some(_), None, None) => out.push(VenueEvent::Heartbeat),
             (None, None, None) => out.push(VenueEvent::Unknown),
@@ -263,16 +253,14 @@ impl VenueAdapter for Binance {
             Some(kind) if kind.starts_with("depth") => {
                 let data: DepthData<'_> = read(Channel::Book, data.get().as_bytes())?;
                 let pair = self.pair(Channel::Book, data.s)?;
+                let after = data.first.saturating_sub(1);
                 out.push(VenueEvent::Book(BookMessage {
                     symbol: pair.symbol.clone(),
                     snapshot: false,
                     bids: levels(pair, &data.b)?,
                     asks: levels(pair, &data.a)?,
                     checksum: None,
-                    update_range: Some(UpdateRange {
-                        after: data.first.saturating_sub(1),
-                        last: data.last,
-                    }),
+                    update_range: Some(UpdateRange { after, last: data.last }),
                     at_us: Some(data.at_ms.saturating_mul(1_000)),
                 }));
             }
@@ -316,8 +304,7 @@ impl VenueAdapter for Binance {
         let instrument = |pair: PairData| {
             let lot = pair.filters.iter().find(|filter| filter.filter_type == "LOT_SIZE")?;
             Some(Instrument {
-                symbol: Symbol::parse_exact(&format!("{}/{}", pair.base_asset, pair.quote_asset))
-                    .ok()?,
+                symbol: symbol_of_assets(&pair.base_asset, &pair.quote_asset)?,
                 price_scale: Some(pair.quote_precision).filter(|scale| *scale <= SCALE_MAX)?,
                 qty_scale: scale_of_step(lot.step_size.as_deref()?)?,
                 status: match pair.status.as_str() {

@@ -14,7 +14,8 @@ const LEVELS_MAX: usize = 200_000;
 /// A truncated side needs a new snapshot when it shrinks to this many levels, while its best levels are still exact.
 const REFILL_AT: usize = 25;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// An order book. By default it keeps every level that it receives.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Book {
     /// The depth at which the venue truncates the book, if it does.
     window: Option<usize>,
@@ -29,18 +30,12 @@ pub struct Book {
 impl Book {
     /// Creates a book that the venue truncates to `depth` levels per side.
     pub fn new(depth: usize) -> Self {
-        Self { window: Some(depth), ..Self::with_full_depth() }
-    }
-
-    /// Creates a book that keeps every level it receives.
-    pub fn with_full_depth() -> Self {
-        let (asks, bids) = (BTreeMap::new(), BTreeMap::new());
-        Self { window: None, asks, bids, bid_end: None, ask_end: None }
+        Self { window: Some(depth), ..Self::default() }
     }
 
     /// Replaces the book with a complete snapshot.
     pub fn load_snapshot(&mut self, bids: &[Level], asks: &[Level]) {
-        *self = Self { window: self.window, ..Self::with_full_depth() };
+        *self = Self { window: self.window, ..Self::default() };
         self.apply(bids, asks);
     }
 
@@ -98,10 +93,6 @@ impl Book {
     pub fn is_crossed(&self) -> bool {
         matches!((self.best_bid(), self.best_ask()), (Some(bid), Some(ask)) if bid.price >= ask.price)
     }
-
-    pub fn level_count(&self) -> (usize, usize) {
-        (self.bids.len(), self.asks.len())
-    }
 }
 
 fn set_levels<'a>(side: &mut BTreeMap<i64, i64>, levels: impl IntoIterator<Item = &'a Level>) {
@@ -146,7 +137,7 @@ mod tests {
     fn truncated_book_stays_exact_and_requests_refills() {
         let random = SeededRandom::new(7);
         let draw = |below| i64::try_from(random.below(below)).expect("a small number");
-        let (mut kept, mut all) = (Book::with_full_depth(), Book::with_full_depth());
+        let (mut kept, mut all) = (Book::default(), Book::default());
         let dense: Vec<Level> = (0..200).map(|price| level(price, 1)).collect();
         all.load_snapshot(&dense, &dense);
         let mut refills = 0;
@@ -171,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_complete_book_keeps_every_level_however_far_the_price_moves() {
-        let mut book = Book::with_full_depth();
+        let mut book = Book::default();
         let bids: Vec<Level> = (1..=40_000).map(|price| level(price, 1)).collect();
         book.load_snapshot(&bids, &[level(50_000, 1)]);
         let swept: Vec<Level> = (11..=40_000).map(|price| level(price, 0)).collect();
@@ -184,7 +175,7 @@ mod tests {
         let mut book = Book::new(10);
         book.load_snapshot(&[level(9, 1)], &[level(11, 1)]);
         book.load_snapshot(&[level(7, 1)], &[]);
-        assert_eq!(book.level_count(), (1, 0));
+        assert_eq!((book.bids().count(), book.asks().count()), (1, 0));
         assert_eq!(book.best_bid(), Some(level(7, 1)));
     }
 }

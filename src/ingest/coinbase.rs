@@ -4,6 +4,9 @@
 //! unknown, so the client reconnects. Trade ids are consecutive per pair, and REST lists trades by id. The venue
 //! reports the maker's side, which the adapter inverts.
 
+use super::fields::{
+    FieldParser, dashed, from_dashed, parse_array, read, scale_of_step, symbol_of_assets,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,7 +14,6 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::fields::{FieldParser, dashed, from_dashed, read, scale_of_step};
 use super::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
@@ -32,15 +34,13 @@ pub struct Coinbase {
 
 #[derive(Deserialize)]
 struct Envelope<'a> {
-    #[serde(borrow)]
     channel: Option<&'a str>,
-    #[serde(borrow)]
     timestamp: Option<&'a str>,
     sequence_num: Option<u64>,
     #[serde(borrow)]
     events: Option<&'a RawValue>,
     /// The type of a message without data, such as `error`.
-    #[serde(borrow, rename = "type")]
+    #[serde(rename = "type")]
     kind: Option<&'a str>,
     message: Option<String>,
 }
@@ -52,9 +52,8 @@ struct Subscriptions {
 
 #[derive(Deserialize)]
 struct BookEvent<'a> {
-    #[serde(borrow, rename = "type")]
+    #[serde(rename = "type")]
     kind: &'a str,
-    #[serde(borrow)]
     product_id: &'a str,
     #[serde(borrow, default)]
     updates: Vec<LevelData<'a>>,
@@ -62,17 +61,14 @@ struct BookEvent<'a> {
 
 #[derive(Deserialize)]
 struct LevelData<'a> {
-    #[serde(borrow)]
     side: &'a str,
-    #[serde(borrow)]
     price_level: &'a str,
-    #[serde(borrow)]
     new_quantity: &'a str,
 }
 
 #[derive(Deserialize)]
 struct TradesEvent<'a> {
-    #[serde(borrow, rename = "type")]
+    #[serde(rename = "type")]
     kind: &'a str,
     #[serde(borrow, default)]
     trades: Vec<TradeData<'a>>,
@@ -81,18 +77,14 @@ struct TradesEvent<'a> {
 /// A trade from the stream or from REST. REST omits `product_id`.
 #[derive(Deserialize)]
 struct TradeData<'a> {
-    #[serde(borrow, default)]
+    #[serde(default)]
     product_id: &'a str,
     /// A JSON string in the stream, and a number in REST.
     #[serde(borrow)]
     trade_id: &'a RawValue,
-    #[serde(borrow)]
     price: &'a str,
-    #[serde(borrow)]
     size: &'a str,
-    #[serde(borrow)]
     side: &'a str,
-    #[serde(borrow)]
     time: &'a str,
 }
 
@@ -107,9 +99,10 @@ struct PairData {
     trading_disabled: bool,
 }
 
-fn request(kind: &str, channel: &str, symbols: &[Symbol]) -> String {
+fn request(kind: &str, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
+    let Some(channel) = channel_name(channel) else { return Vec::new() };
     let products: Vec<String> = symbols.iter().map(dashed).collect();
-    json!({ "type": kind, "channel": channel, "product_ids": products }).to_string()
+    vec![json!({ "type": kind, "channel": channel, "product_ids": products }).to_string()]
 }
 
 fn channel_name(channel: Channel) -> Option<&'static str> {
@@ -118,13 +111,6 @@ fn channel_name(channel: Channel) -> Option<&'static str> {
         Channel::Book => Some("level2"),
         Channel::Instrument => None,
     }
-}
-
-fn events<'a, T: Deserialize<'a>>(
-    channel: Channel,
-    envelope: &Envelope<'a>,
-) -> Result<Vec<T>, DecodeError> {
-    read(channel, envelope.events.map_or("[]", RawValue::get).as_bytes())
 }
 
 fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
@@ -179,7 +165,7 @@ impl Coinbase {
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
         let channel = Channel::Book;
-        for event in events::<BookEvent<'_>>(channel, envelope)? {
+        for event in parse_array::<BookEvent<'_>>(channel, envelope.events)? {
             let instrument = self.pair(channel, event.product_id)?;
             let fields = FieldParser { channel, instrument };
             let (mut bids, mut asks) = (Vec::new(), Vec::new());
@@ -210,11 +196,9 @@ impl Coinbase {
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
         let channel = Channel::Trade;
-        for event in events::<TradesEvent<'_>>(channel, envelope)? {
-            let trades = event.trades.iter().map(|data| {
-                let instrument = self.pair(channel, data.product_id)?;
-                trade(instrument, data)
-            });
+        for event in parse_array::<TradesEvent<'_>>(channel, envelope.events)? {
+            let trades =
+                event.trades.iter().map(|it| trade(self.pair(channel, it.product_id)?, it));
             let mut trades = trades.collect::<Result<Vec<_>, _>>()?;
             // The venue sends the newest trade first.
             trades.sort_by(|a, b| (&a.source.symbol, a.id).cmp(&(&b.source.symbol, b.id)));
@@ -229,7 +213,7 @@ fn decode_subscriptions(
     envelope: &Envelope<'_>,
     out: &mut Vec<VenueEvent>,
 ) -> Result<(), DecodeError> {
-    for event in events::<Subscriptions>(Channel::Instrument, envelope)? {
+    for event in parse_array::<Subscriptions>(Channel::Instrument, envelope.events)? {
         for channel in [Channel::Trade, Channel::Book] {
             let products = channel_name(channel).and_then(|name| event.subscriptions.get(name));
             for product in products.into_iter().flatten() {
@@ -274,14 +258,11 @@ impl VenueAdapter for Coinbase {
     }
 
     fn subscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
-        channel_name(channel).map(|name| request("subscribe", name, symbols)).into_iter().collect()
+        request("subscribe", channel, symbols)
     }
 
     fn unsubscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
-        channel_name(channel)
-            .map(|name| request("unsubscribe", name, symbols))
-            .into_iter()
-            .collect()
+        request("unsubscribe", channel, symbols)
     }
 
     fn ping(&mut self) -> Option<String> {
@@ -334,9 +315,8 @@ impl VenueAdapter for Coinbase {
         let channel = Channel::Instrument;
         let listing: Vec<PairData> = read(channel, body)?;
         let instrument = |pair: PairData| {
-            let symbol = format!("{}/{}", pair.base_currency, pair.quote_currency);
             Some(Instrument {
-                symbol: Symbol::parse_exact(&symbol).ok()?,
+                symbol: symbol_of_assets(&pair.base_currency, &pair.quote_currency)?,
                 price_scale: scale_of_step(&pair.quote_increment)?,
                 qty_scale: scale_of_step(&pair.base_increment)?,
                 status: match (pair.status.as_str(), pair.trading_disabled) {

@@ -112,10 +112,7 @@ fn split(text: &str) -> Option<DecimalParts<'_>> {
     if text.len() > TEXT_MAX {
         return None;
     }
-    let (negative, rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text),
-    };
+    let (negative, rest) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
     let (number, exponent) = match rest.find(['e', 'E']) {
         Some(at) => (&rest[..at], exponent(&rest[at + 1..])?),
         None => (rest, 0),

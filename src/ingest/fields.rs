@@ -4,6 +4,7 @@ use super::decimal::{SCALE_MAX, decimals_of, parse_fixed};
 use super::model::{Instrument, Level, Side, Source, Symbol, Trade, VenueId};
 use super::venue::{Channel, DecodeError};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
 /// The maximum scale of a number with more decimals than declared. No venue's tick is finer, so more is corruption.
 const UNDECLARED_SCALE_MAX: u8 = 12;
@@ -20,12 +21,9 @@ impl FieldParser<'_> {
     }
 
     fn number(&self, what: &'static str, text: &str, scale: u8) -> Result<i64, DecodeError> {
-        let (channel, symbol) = (self.channel, &self.instrument.symbol);
-        parse_fixed(text, scale).map_err(|source| DecodeError::Number {
-            channel,
-            symbol: symbol.clone(),
-            what,
-            source,
+        parse_fixed(text, scale).map_err(|source| {
+            let symbol = self.instrument.symbol.clone();
+            DecodeError::Number { channel: self.channel, symbol, what, source }
         })
     }
 
@@ -95,6 +93,18 @@ pub fn dashed(symbol: &Symbol) -> String {
 
 pub fn from_dashed(text: &str) -> Option<Symbol> {
     Symbol::parse_exact(&text.replacen('-', "/", 1)).ok()
+}
+
+pub fn symbol_of_assets(base: &str, quote: &str) -> Option<Symbol> {
+    Symbol::parse_exact(&format!("{base}/{quote}")).ok()
+}
+
+/// Deserializes a message's array of items. A missing array counts as empty.
+pub fn parse_array<'a, T: Deserialize<'a>>(
+    channel: Channel,
+    array: Option<&'a RawValue>,
+) -> Result<Vec<T>, DecodeError> {
+    read(channel, array.map_or("[]", RawValue::get).as_bytes())
 }
 
 /// Deserializes JSON, and attributes any error to `channel`.

@@ -1,5 +1,7 @@
 //! A venue's REST trade history: the last resort for filling a gap, and the authority when regions disagree.
 
+use super::rest::{Priority, RestClient, RestError};
+use super::venue::{DecodeError, Paging, TradeCursor, TradePage, VenueAdapter};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,9 +11,7 @@ use futures_util::future::join_all;
 
 use super::ids::IdSet;
 use super::model::{IdRange, PairStatus, Source, Symbol, Trade, VenueId};
-use super::rest::{Priority, RestClient};
 use super::series::{in_series_of, is_out_of_order, venue_id};
-use super::venue::{Paging, TradeCursor, TradePage, VenueAdapter};
 
 /// The maximum number of pages per query. A page holds a thousand trades, so more than this in a minute is an error.
 const PAGES_MAX: usize = 20;
@@ -22,6 +22,32 @@ const SEARCH_STEPS_MAX: usize = 48;
 const NEAR_PAGES: u64 = 3;
 /// A trade more than this long after the expected times belongs to a later id series that reuses the id.
 const SERIES_TIME_TOLERANCE_US: u64 = 1_000_000;
+
+/// Why a venue's history could not serve a request.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    #[error(transparent)]
+    Rest(#[from] RestError),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error("no venue is configured to ask about {0}")]
+    NoVenue(Source),
+    #[error("the venue lists no {0}")]
+    UnknownPair(Symbol),
+    #[error("the venue cannot list {0} by time")]
+    NotListedByTime(Source),
+    #[error("{0} is not listed beyond that time yet")]
+    NotListedYet(Source),
+    #[error("trade {0} of {1} was not found in {SEARCH_STEPS_MAX} requests")]
+    TradeNotFound(u64, Source),
+    #[error("the venue's history of {0} has unreadable rows there")]
+    UnreadableRows(Source),
+    #[error("{0} has more than {PAGES_MAX} pages of trades there")]
+    TooManyPages(Source),
+    /// An outage of a history that does not use REST, such as a simulated one.
+    #[error("{0}")]
+    Unavailable(&'static str),
+}
 
 /// A venue's response to a request for a range of ids.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -36,21 +62,24 @@ pub struct ListedTrades {
 
 #[async_trait]
 pub trait TradeHistory: Send + Sync + 'static {
-    /// Returns all trades in `from_us..to_us` with the venue's ids, or a sentence that explains the failure.
-    async fn trades(&self, source: &Source, from_us: u64, to_us: u64)
-    -> Result<Vec<Trade>, String>;
+    /// Returns all trades in `from_us..to_us` with the venue's ids.
+    async fn trades(
+        &self,
+        source: &Source,
+        from_us: u64,
+        to_us: u64,
+    ) -> Result<Vec<Trade>, HistoryError>;
 
-    /// Returns one page of the trades with these ids, which happened within `times_us`, or a sentence that explains the
-    /// failure.
+    /// Returns one page of the trades with these ids, which happened within `times_us`.
     async fn trades_by_id(
         &self,
         source: &Source,
         ids: IdRange,
         times_us: RangeInclusive<u64>,
-    ) -> Result<ListedTrades, String>;
+    ) -> Result<ListedTrades, HistoryError>;
 
     /// Returns the pairs that each venue currently trades, or the reason why its list is unavailable.
-    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {
+    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
         BTreeMap::new()
     }
 }
@@ -58,13 +87,21 @@ pub trait TradeHistory: Send + Sync + 'static {
 /// Routes each request to the trade history of the source's venue.
 pub struct VenueHistories(pub BTreeMap<VenueId, Arc<dyn TradeHistory>>);
 
+impl VenueHistories {
+    fn of(&self, source: &Source) -> Result<&Arc<dyn TradeHistory>, HistoryError> {
+        self.0.get(&source.venue).ok_or_else(|| HistoryError::NoVenue(source.clone()))
+    }
+}
+
 #[async_trait]
 impl TradeHistory for VenueHistories {
-    async fn trades(&self, source: &Source, from: u64, to: u64) -> Result<Vec<Trade>, String> {
-        match self.0.get(&source.venue) {
-            Some(history) => history.trades(source, from, to).await,
-            None => Err(format!("no venue is configured to ask about {source}")),
-        }
+    async fn trades(
+        &self,
+        source: &Source,
+        from: u64,
+        to: u64,
+    ) -> Result<Vec<Trade>, HistoryError> {
+        self.of(source)?.trades(source, from, to).await
     }
 
     async fn trades_by_id(
@@ -72,14 +109,11 @@ impl TradeHistory for VenueHistories {
         source: &Source,
         ids: IdRange,
         times_us: RangeInclusive<u64>,
-    ) -> Result<ListedTrades, String> {
-        match self.0.get(&source.venue) {
-            Some(history) => history.trades_by_id(source, ids, times_us).await,
-            None => Err(format!("no venue is configured to ask about {source}")),
-        }
+    ) -> Result<ListedTrades, HistoryError> {
+        self.of(source)?.trades_by_id(source, ids, times_us).await
     }
 
-    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {
+    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
         let requests = self.0.values().map(|history| history.pairs());
         join_all(requests).await.into_iter().flatten().collect()
     }
@@ -102,7 +136,7 @@ impl VenueHistory {
         Self { rest, adapter: Mutex::new(Adapter { venue, known: BTreeSet::new() }) }
     }
 
-    async fn load_instrument(&self, symbol: &Symbol) -> Result<(), String> {
+    async fn load_instrument(&self, symbol: &Symbol) -> Result<(), HistoryError> {
         let path = {
             let adapter = self.adapter();
             if adapter.known.contains(symbol) {
@@ -110,32 +144,30 @@ impl VenueHistory {
             }
             adapter.venue.instrument_path(symbol)
         };
-        let body = self.rest.listing(&path).await.map_err(|error| error.to_string())?.body;
+        let body = self.rest.listing(&path).await?.body;
         let mut adapter = self.adapter();
-        let instruments = adapter.venue.decode_instruments(symbol, &body);
-        for instrument in instruments.map_err(|error| error.to_string())? {
+        for instrument in adapter.venue.decode_instruments(symbol, &body)? {
             adapter.known.insert(instrument.symbol.clone());
             adapter.venue.set_instrument(instrument);
         }
         let known = adapter.known.contains(symbol);
-        known.then_some(()).ok_or_else(|| format!("the venue lists no {symbol}"))
+        known.then_some(()).ok_or_else(|| HistoryError::UnknownPair(symbol.clone()))
     }
 
-    async fn traded_pairs(&self) -> Result<BTreeSet<Symbol>, String> {
+    async fn traded_pairs(&self) -> Result<BTreeSet<Symbol>, HistoryError> {
         let path = self.adapter().venue.pairs_path();
-        let body = self.rest.listing(path).await.map_err(|error| error.to_string())?.body;
-        let pairs = self.adapter().venue.decode_pairs(&body).map_err(|error| error.to_string())?;
+        let body = self.rest.listing(path).await?.body;
+        let pairs = self.adapter().venue.decode_pairs(&body)?;
         let trading = pairs.into_iter().filter(|pair| pair.status == PairStatus::Trading);
         Ok(trading.map(|pair| pair.symbol).collect())
     }
 
-    async fn page(&self, source: &Source, from: TradeCursor) -> Result<TradePage, String> {
+    async fn page(&self, source: &Source, from: TradeCursor) -> Result<TradePage, HistoryError> {
         let symbol = &source.symbol;
         let path = self.adapter().venue.trades_path(symbol, from);
-        let path = path.ok_or_else(|| format!("the venue cannot list {source} by time"))?;
-        let response = self.rest.get(Priority::GapRepair, symbol.as_str(), &path).await;
-        let body = response.map_err(|error| error.to_string())?.body;
-        self.adapter().venue.decode_trades(symbol, &body).map_err(|error| error.to_string())
+        let path = path.ok_or_else(|| HistoryError::NotListedByTime(source.clone()))?;
+        let body = self.rest.get(Priority::GapRepair, symbol.as_str(), &path).await?.body;
+        Ok(self.adapter().venue.decode_trades(symbol, &body)?)
     }
 
     /// Finds the page with the venue's id `wanted` at a venue that lists by time, or the last page before it.
@@ -144,7 +176,7 @@ impl VenueHistory {
         source: &Source,
         wanted: u64,
         times_us: &RangeInclusive<u64>,
-    ) -> Result<TradePage, String> {
+    ) -> Result<TradePage, HistoryError> {
         let at = |at_us| TradeCursor { at_us, id: None };
         // Invariant: the page at `early` does not begin after the wanted trade.
         let (mut early, mut late_us) = (at(*times_us.start()), *times_us.end());
@@ -172,7 +204,7 @@ impl VenueHistory {
             from =
                 if is_near || span_us < 1_000_000 { early } else { at(early.at_us + span_us / 2) };
         }
-        Err(format!("trade {wanted} of {source} was not found in {SEARCH_STEPS_MAX} requests"))
+        Err(HistoryError::TradeNotFound(wanted, source.clone()))
     }
 
     fn adapter(&self) -> MutexGuard<'_, Adapter> {
@@ -187,7 +219,7 @@ impl TradeHistory for VenueHistory {
         source: &Source,
         from_us: u64,
         to_us: u64,
-    ) -> Result<Vec<Trade>, String> {
+    ) -> Result<Vec<Trade>, HistoryError> {
         let symbol = &source.symbol;
         self.load_instrument(symbol).await?;
         let mut trades: Vec<Trade> = Vec::new();
@@ -195,7 +227,7 @@ impl TradeHistory for VenueHistory {
         for _ in 0..PAGES_MAX {
             let page = self.page(source, from).await?;
             if page.unreadable > 0 {
-                return Err(format!("the venue's history of {source} has unreadable rows there"));
+                return Err(HistoryError::UnreadableRows(source.clone()));
             }
             let is_past_end = page.trades.iter().any(|trade| trade.at_us >= to_us);
             let last = trades.last().map(|trade| trade.id);
@@ -207,10 +239,10 @@ impl TradeHistory for VenueHistory {
             match page.next.filter(|next| *next > from) {
                 Some(next) => from = next,
                 // The REST list may lag behind the market, so later trades may exist beyond its end.
-                None => return Err(format!("{source} is not listed beyond that time yet")),
+                None => return Err(HistoryError::NotListedYet(source.clone())),
             }
         }
-        Err(format!("{source} has more than {PAGES_MAX} pages of trades there"))
+        Err(HistoryError::TooManyPages(source.clone()))
     }
 
     /// Needs one request at a venue that pages by id, and a binary search at a venue that pages by time.
@@ -219,7 +251,7 @@ impl TradeHistory for VenueHistory {
         source: &Source,
         ids: IdRange,
         times_us: RangeInclusive<u64>,
-    ) -> Result<ListedTrades, String> {
+    ) -> Result<ListedTrades, HistoryError> {
         self.load_instrument(&source.symbol).await?;
         let paging = self.adapter().venue.capabilities().paging;
         let mut page = match paging {
@@ -250,7 +282,7 @@ impl TradeHistory for VenueHistory {
         Ok(ListedTrades { trades: page.trades, covered, skipped })
     }
 
-    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {
+    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
         let venue = self.adapter().venue.capabilities().venue;
         BTreeMap::from([(venue, self.traded_pairs().await)])
     }

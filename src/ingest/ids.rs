@@ -3,15 +3,12 @@
 //! Deduplication, gap detection and candle completeness all use this set arithmetic. Invariant: intervals never touch
 //! or overlap.
 
-use crate::model::Source;
+use crate::model::{IdRange, Source};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The trade ids of each source.
 pub type SourceIds = BTreeMap<Source, IdSet>;
-
-use serde::{Deserialize, Serialize};
-
-use super::model::IdRange;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<IdRange>", into = "Vec<IdRange>")]
@@ -71,18 +68,9 @@ impl IdSet {
 
     /// Removes an id, and returns whether it was present.
     pub fn remove(&mut self, id: u64) -> bool {
-        let Some((&first, &last)) = self.spans.range(..=id).next_back() else { return false };
-        if last < id {
-            return false;
-        }
-        self.spans.remove(&first);
-        if first < id {
-            self.spans.insert(first, id - 1);
-        }
-        if id < last {
-            self.spans.insert(id + 1, last);
-        }
-        true
+        let was_present = self.contains(id);
+        self.remove_range(IdRange { first: id, last: id });
+        was_present
     }
 
     pub fn remove_range(&mut self, range: IdRange) {

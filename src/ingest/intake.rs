@@ -73,6 +73,20 @@ pub enum IntakeAction {
     Replace,
 }
 
+impl IntakeAction {
+    pub(crate) fn fetch(
+        symbol: &Symbol,
+        kind: FetchKind,
+        path: String,
+        priority: Priority,
+    ) -> Self {
+        Self::Fetch(Fetch { symbol: symbol.clone(), kind, path, priority })
+    }
+}
+
+/// The actions that a step of the intake asks its caller to execute, in order.
+pub type Actions = Vec<IntakeAction>;
+
 /// A REST request. At most one per symbol and kind is in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
@@ -137,11 +151,8 @@ impl Intake {
         let capabilities = venue.capabilities();
         let stream = |symbol: &Symbol| {
             let source = Source { venue: capabilities.venue, symbol: symbol.clone() };
-            let book = if capabilities.truncates_books {
-                Book::new(depth)
-            } else {
-                Book::with_full_depth()
-            };
+            let book =
+                if capabilities.truncates_books { Book::new(depth) } else { Book::default() };
             let snapshots = match venue.book_path(symbol, depth) {
                 Some(_) => SnapshotSource::Rest { deep_levels: depth },
                 None => SnapshotSource::Stream,
@@ -180,7 +191,7 @@ impl Intake {
         self.capabilities
     }
 
-    pub fn connected(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
+    pub fn connected(&mut self, now: Now, out: &mut Actions) {
         self.counts.connections += 1;
         (self.phase, self.connected_at, self.venue_us) =
             (ConnectionPhase::Instruments, now.boot, 0);
@@ -218,7 +229,7 @@ impl Intake {
         now: Now,
         before: Self,
         overlap_trades: Vec<Trade>,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         for (symbol, stream) in before.streams {
             if let Some(own) = self.streams.get_mut(&symbol) {
@@ -244,7 +255,7 @@ impl Intake {
         self.liveness.last_message_at = now.boot;
     }
 
-    pub fn on_frame(&mut self, now: Now, frame: &[u8], out: &mut Vec<IntakeAction>) {
+    pub fn on_frame(&mut self, now: Now, frame: &[u8], out: &mut Actions) {
         self.message_received(now);
         self.counts.frames += 1;
         let mut events = std::mem::take(&mut self.events);
@@ -265,7 +276,7 @@ impl Intake {
 
     /// Handles an undecodable frame by invalidating the books that it may have updated. A lost trade needs no action,
     /// because the next trade id reveals the gap.
-    fn quarantine(&mut self, now: Now, error: &DecodeError, out: &mut Vec<IntakeAction>) {
+    fn quarantine(&mut self, now: Now, error: &DecodeError, out: &mut Actions) {
         self.counts.quarantined += 1;
         tracing::warn!(
             venue = self.capabilities.venue.as_str(),
@@ -285,7 +296,7 @@ impl Intake {
         }
     }
 
-    fn on_venue_event(&mut self, now: Now, event: VenueEvent, out: &mut Vec<IntakeAction>) {
+    fn on_venue_event(&mut self, now: Now, event: VenueEvent, out: &mut Actions) {
         match event {
             VenueEvent::Status { halted } => self.set_maintenance(halted),
             VenueEvent::Heartbeat | VenueEvent::Ignored | VenueEvent::Unsubscribed { .. } => {}
@@ -302,10 +313,9 @@ impl Intake {
                 self.refused(now, channel, symbol, reason);
             }
             VenueEvent::RequestRefused { channel, symbols, reason, is_rate_limit } => {
-                let failure = if is_rate_limit {
-                    SubscriptionFailure::RateLimit
-                } else {
-                    SubscriptionFailure::Request
+                let failure = match is_rate_limit {
+                    true => SubscriptionFailure::RateLimit,
+                    false => SubscriptionFailure::Request,
                 };
                 self.request_refused(now, channel, &symbols, failure, &reason);
             }
@@ -342,7 +352,7 @@ impl Intake {
     }
 
     /// Handles timeouts, pings, watermarks and retries. Called a few times a second.
-    pub fn tick(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
+    pub fn tick(&mut self, now: Now, out: &mut Actions) {
         if self.phase == ConnectionPhase::Disconnected {
             return;
         }
@@ -366,7 +376,7 @@ impl Intake {
     }
 
     /// Starts the work that is due for each pair.
-    fn run_due_work(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
+    fn run_due_work(&mut self, now: Now, out: &mut Actions) {
         for stream in self.streams.values_mut() {
             if self.counts.maintenance.is_none() {
                 stream.check_book(now.boot, self.venue.as_ref(), out);
@@ -377,29 +387,20 @@ impl Intake {
     }
 
     /// Applies trades or evidence from another region. Also works while disconnected.
-    pub fn on_region_update(
-        &mut self,
-        now: Now,
-        region_update: RegionUpdate,
-        out: &mut Vec<IntakeAction>,
-    ) {
-        match region_update.update {
+    pub fn on_region_update(&mut self, now: Now, update: RegionUpdate, out: &mut Actions) {
+        let RegionUpdate { region, update } = update;
+        match update {
             Update::Trades(trades) => {
                 for trade in trades {
                     if let Some(stream) = self.stream_of(&trade.source) {
-                        stream.backfill(
-                            now.boot,
-                            trade,
-                            Via::Region(region_update.region.clone()),
-                            out,
-                        );
+                        stream.backfill(now.boot, trade, Via::Region(region.clone()), out);
                     }
                 }
             }
             Update::Repaired(trades) => {
                 for trade in trades {
                     if let Some(stream) = self.stream_of(&trade.source) {
-                        stream.on_repaired_trade(now.boot, trade, &region_update.region, out);
+                        stream.on_repaired_trade(now.boot, trade, &region, out);
                     }
                 }
             }
@@ -427,7 +428,7 @@ impl Intake {
         now: Now,
         fetch: &Fetch,
         response: Option<&RestResponse>,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         let (venue, symbol) = (self.venue.as_ref(), &fetch.symbol);
         let at_us = response.and_then(|it| now.plausible(it.at.0.saturating_mul(1_000)));

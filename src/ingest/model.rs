@@ -66,17 +66,20 @@ impl VenueId {
     }
 }
 
-impl FromStr for VenueId {
-    type Err = String;
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("no venue '{name}'; known: {known}", known = VenueId::ALL.map(VenueId::as_str).join(", "))]
+pub struct UnknownVenue {
+    name: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for VenueId {
+    type Err = UnknownVenue;
+
+    fn from_str(text: &str) -> Result<Self, UnknownVenue> {
         let name = text.trim().to_ascii_lowercase();
         let name = cryptorun_core::types::symbol::venue_alias(&name);
-        let named = |venue: &Self| venue.as_str() == name;
-        Self::ALL.into_iter().find(named).ok_or_else(|| {
-            let known = Self::ALL.map(Self::as_str).join(", ");
-            format!("no venue '{text}'; known: {known}")
-        })
+        let venue = Self::ALL.into_iter().find(|venue| venue.as_str() == name);
+        venue.ok_or_else(|| UnknownVenue { name: text.to_owned() })
     }
 }
 

@@ -5,6 +5,9 @@
 //! and REST lists trades by id. Each book update names the sequence number of the previous one. A checksum of 0 means
 //! that the venue no longer provides it.
 
+use super::fields::{
+    FieldParser, dashed, from_dashed, parse_array, read, scale_of_step, symbol_of_assets,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,7 +17,6 @@ use serde_json::value::RawValue;
 
 use super::book::Book;
 use super::decimal::render;
-use super::fields::{FieldParser, dashed, from_dashed, read, scale_of_step};
 use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
@@ -105,14 +107,6 @@ fn millis_to_us(text: &str) -> Option<u64> {
     text.parse::<u64>().ok()?.checked_mul(1_000)
 }
 
-/// Parses a message's `data` array. A missing array counts as empty.
-fn data<'a, T: Deserialize<'a>>(
-    channel: Channel,
-    data: Option<&'a RawValue>,
-) -> Result<Vec<T>, DecodeError> {
-    read(channel, data.map_or("[]", RawValue::get).as_bytes())
-}
-
 fn parse_rest_response<'a, T: Deserialize<'a>>(
     channel: Channel,
     body: &'a [u8],
@@ -122,7 +116,7 @@ fn parse_rest_response<'a, T: Deserialize<'a>>(
         let reason = response.msg.unwrap_or_default();
         return Err(DecodeError::ErrorResponse { reason: format!("{} {reason}", response.code) });
     }
-    data(channel, response.data)
+    parse_array(channel, response.data)
 }
 
 fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
@@ -165,14 +159,14 @@ impl Okx {
     ) -> Result<(), DecodeError> {
         let instrument = self.pair(channel, symbol)?;
         if channel == Channel::Trade {
-            let rows: Vec<TradeData<'_>> = data(channel, envelope.data)?;
+            let rows: Vec<TradeData<'_>> = parse_array(channel, envelope.data)?;
             let trades = rows.iter().map(|row| trade(instrument, row));
             let mut trades = trades.collect::<Result<Vec<_>, _>>()?;
             trades.sort_by_key(|trade| trade.id);
             out.push(VenueEvent::Trades { snapshot: false, trades });
             return Ok(());
         }
-        for data in data::<BookData<'_>>(channel, envelope.data)? {
+        for data in parse_array::<BookData<'_>>(channel, envelope.data)? {
             let fields = FieldParser { channel, instrument };
             let side = |levels: &[LevelData<'_>]| -> Result<Vec<Level>, DecodeError> {
                 levels.iter().map(|(price, qty, ..)| fields.level(price, qty)).collect()
@@ -237,13 +231,10 @@ fn checksum(book: &Book, instrument: &Instrument) -> u32 {
 
 impl VenueAdapter for Okx {
     fn capabilities(&self) -> Capabilities {
+        let carries_trades = self.carried_channel == Channel::Trade;
         Capabilities {
             venue: VenueId::Okx,
-            channels: if self.carried_channel == Channel::Trade {
-                &[Channel::Trade]
-            } else {
-                &[Channel::Book]
-            },
+            channels: if carries_trades { &[Channel::Trade] } else { &[Channel::Book] },
             // The venue recommends fewer than thirty books per connection.
             pairs_max: if self.carried_channel == Channel::Book { 29 } else { usize::MAX },
             pairs_per_request: usize::MAX,
@@ -264,10 +255,6 @@ impl VenueAdapter for Okx {
 
     fn new_instance(&self) -> Box<dyn VenueAdapter> {
         Box::new(Self::new(self.carried_channel))
-    }
-
-    fn opening_messages(&mut self) -> Vec<String> {
-        Vec::new()
     }
 
     fn subscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
@@ -325,11 +312,7 @@ impl VenueAdapter for Okx {
 
     fn verify_checksum(&self, book: &Book, symbol: &Symbol, claimed: u32) -> ChecksumResult {
         let computed = self.pairs.get(symbol).map_or(0, |pair| checksum(book, pair));
-        if computed == claimed {
-            ChecksumResult::Passed
-        } else {
-            ChecksumResult::Failed { computed }
-        }
+        ChecksumResult::of(computed, claimed)
     }
 
     fn set_instrument(&mut self, instrument: Instrument) {
@@ -363,8 +346,7 @@ impl VenueAdapter for Okx {
         let pairs: Vec<PairData<'_>> = parse_rest_response(Channel::Instrument, body)?;
         let instrument = |pair: PairData<'_>| {
             Some(Instrument {
-                symbol: Symbol::parse_exact(&format!("{}/{}", pair.base_ccy, pair.quote_ccy))
-                    .ok()?,
+                symbol: symbol_of_assets(pair.base_ccy, pair.quote_ccy)?,
                 price_scale: scale_of_step(pair.tick_sz)?,
                 qty_scale: scale_of_step(pair.lot_sz)?,
                 status: match pair.state {

@@ -79,11 +79,8 @@ impl VenueSession {
         let (mut failures, mut at_least) = (0, Duration::ZERO);
         loop {
             let clock = Arc::clone(&self.connector.clock);
-            let wait = self
-                .connector
-                .reserve_attempt()
-                .max(backoff(failures, &*self.random))
-                .max(at_least);
+            let wait = self.connector.reserve_attempt();
+            let wait = wait.max(backoff(failures, &*self.random)).max(at_least);
             if self.wait_disconnected(sleep(wait), &stop).await.is_none() {
                 return;
             }

@@ -14,7 +14,7 @@ pub use subscription::{SubscriptionFailure, SubscriptionRequest};
 
 use crate::book::Book;
 use crate::feed::{Fact, FeedEvent, SetAside, SetAsideCause, SymbolReport, SymbolState, Via};
-use crate::intake::IntakeAction;
+use crate::intake::{Actions, IntakeAction};
 use crate::model::{Instrument, PairStatus, Source, Trade};
 use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSequence};
 use crate::venue::Channel;
@@ -172,7 +172,7 @@ impl Stream {
     }
 
     /// Handles a trade from the overlap of two connections, which the previous connection may also have delivered.
-    pub fn on_overlap_trade(&mut self, now: BootTime, trade: Trade, out: &mut Vec<IntakeAction>) {
+    pub fn on_overlap_trade(&mut self, now: BootTime, trade: Trade, out: &mut Actions) {
         if !matches!(self.sequence.assign_series(trade.clone()), SeriesAssignment::Known(it) if self.sequence.has_seen(it.id))
         {
             self.on_trade(now, trade, out);
@@ -180,7 +180,7 @@ impl Stream {
     }
 
     /// Handles a trade from the venue's stream.
-    pub fn on_trade(&mut self, now: BootTime, trade: Trade, out: &mut Vec<IntakeAction>) {
+    pub fn on_trade(&mut self, now: BootTime, trade: Trade, out: &mut Actions) {
         (self.is_synced, self.disconnected_since) = (true, None);
         let Some(trade) = self.assign_series(now, trade, true) else { return };
         self.confirmation.streamed(now, trade.id);
@@ -198,7 +198,7 @@ impl Stream {
     }
 
     /// Emits a trade from REST or from another region, unless it has been seen.
-    pub fn backfill(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<IntakeAction>) {
+    pub fn backfill(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Actions) {
         if !self.sequence.has_seen(trade.id) {
             self.emit_backfilled(now, trade, via, out);
         }
@@ -210,18 +210,12 @@ impl Stream {
         now: BootTime,
         trade: Trade,
         region: &RegionName,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         self.emit_backfilled(now, trade, Via::Region(region.clone()), out);
     }
 
-    fn emit_backfilled(
-        &mut self,
-        now: BootTime,
-        trade: Trade,
-        via: Via,
-        out: &mut Vec<IntakeAction>,
-    ) {
+    fn emit_backfilled(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Actions) {
         if self.sequence.is_in_later_series(trade.id) {
             return; // The trade is fetched once the start of its series is known.
         }
@@ -231,12 +225,7 @@ impl Stream {
         self.close_filled_gaps(out);
     }
 
-    fn observe(
-        &mut self,
-        now: BootTime,
-        trade: &Trade,
-        out: &mut Vec<IntakeAction>,
-    ) -> SequenceVerdict {
+    fn observe(&mut self, now: BootTime, trade: &Trade, out: &mut Actions) -> SequenceVerdict {
         let verdict = self.sequence.observe(trade);
         if let SequenceVerdict::AfterGap { missing, since_us } = verdict {
             self.open_gap(now, missing, since_us, out);
@@ -244,13 +233,17 @@ impl Stream {
         verdict
     }
 
-    fn emit_trade(&mut self, trade: Trade, via: Via, out: &mut Vec<IntakeAction>) {
+    fn emit_trade(&mut self, trade: Trade, via: Via, out: &mut Actions) {
         self.report.trades += 1;
         out.push(IntakeAction::Emit(FeedEvent::Trade(trade, via)));
     }
 
+    fn emit_evidence(&self, fact: Fact, out: &mut Actions) {
+        out.push(IntakeAction::Emit(FeedEvent::Evidence { source: self.source.clone(), fact }));
+    }
+
     /// Applies a fact that another region obtained from the venue.
-    pub fn on_fact(&mut self, now: BootTime, fact: Fact, out: &mut Vec<IntakeAction>) {
+    pub fn on_fact(&mut self, now: BootTime, fact: Fact, out: &mut Actions) {
         match fact {
             Fact::Latest(latest) => self.on_region_confirmation(now, latest),
             Fact::NotIssued(ids) => {
@@ -268,7 +261,7 @@ impl Stream {
 
     /// Advances the watermark because another region has sent every trade up to `at_us`. Ignored while this connection
     /// is synced.
-    pub fn on_region_watermark(&mut self, now: BootTime, at_us: u64, out: &mut Vec<IntakeAction>) {
+    pub fn on_region_watermark(&mut self, now: BootTime, at_us: u64, out: &mut Actions) {
         if !self.is_synced {
             self.move_watermark_to(now, at_us, out);
         }
@@ -281,7 +274,7 @@ impl Stream {
         now: BootTime,
         stream_us: u64,
         listed_us: u64,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         if self.trade_subscription.is_none() || !self.is_listing_known() {
             return;
@@ -297,17 +290,15 @@ impl Stream {
         }
     }
 
-    fn move_watermark_to(&mut self, now: BootTime, at_us: u64, out: &mut Vec<IntakeAction>) {
+    fn move_watermark_to(&mut self, now: BootTime, at_us: u64, out: &mut Actions) {
         let moves = at_us >= self.report.watermark_us.saturating_add(WATERMARK_STEP_US);
         if moves && !self.holds_watermark(now) {
             self.report.watermark_us = at_us;
             if self.is_synced {
                 self.confirmation.postpone(now);
             }
-            out.push(IntakeAction::Emit(FeedEvent::Watermark {
-                source: self.source.clone(),
-                at_us,
-            }));
+            let source = self.source.clone();
+            out.push(IntakeAction::Emit(FeedEvent::Watermark { source, at_us }));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Trades for tests.
 
-use crate::model::{Side, Source, Symbol, Trade, VenueId};
+use crate::model::{Instrument, PairStatus, Side, Source, Symbol, Trade, VenueId};
 
 pub fn symbol(text: &str) -> Symbol {
     text.parse().expect("a symbol")
@@ -22,4 +22,9 @@ pub fn trade(id: u64) -> Trade {
         taker: Side::Buy,
         at_us: id * 1_000_000,
     }
+}
+
+/// Returns a traded pair whose quantities have eight decimals.
+pub fn instrument(pair: &str, price_scale: u8) -> Instrument {
+    Instrument { symbol: symbol(pair), price_scale, qty_scale: 8, status: PairStatus::Trading }
 }

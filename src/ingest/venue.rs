@@ -30,7 +30,9 @@ pub trait VenueAdapter: Send + Sync + 'static {
 
     /// Resets the per-connection state, and returns the first messages to send, such as a request for the pairs'
     /// precision.
-    fn opening_messages(&mut self) -> Vec<String>;
+    fn opening_messages(&mut self) -> Vec<String> {
+        Vec::new()
+    }
 
     fn subscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String>;
 
@@ -160,6 +162,12 @@ impl Paging {
 pub enum ChecksumResult {
     Passed,
     Failed { computed: u32 },
+}
+
+impl ChecksumResult {
+    pub fn of(computed: u32, claimed: u32) -> Self {
+        if computed == claimed { Self::Passed } else { Self::Failed { computed } }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -73,6 +73,25 @@ mod tests {
     }
 
     #[test]
+    fn dates_match_a_day_count_that_uses_no_calendar_library() {
+        let mut days = 0;
+        for year in 1970_u32..=2400 {
+            let is_leap =
+                year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
+            let lengths = [31, 28 + u32::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+            for (month, length) in (1..).zip(lengths) {
+                let midnight =
+                    |day: u32| rfc3339_us(&format!("{year}-{month:02}-{day:02}T00:00:00Z"));
+                for day in 1..=length {
+                    assert_eq!(midnight(day), Some(days * DAY_US), "{year}-{month}-{day}");
+                    days += 1;
+                }
+                assert_eq!(midnight(length + 1), None, "{year}-{month}");
+            }
+        }
+    }
+
+    #[test]
     fn invalid_timestamps_are_rejected() {
         for text in [
             "",

@@ -3,7 +3,7 @@
 //! Kraken streams the list and its changes. The other venues are polled, because a suspended pair
 //! just goes silent there.
 
-use super::{Fetch, FetchKind, Intake, IntakeAction, Now};
+use super::{Actions, Fetch, FetchKind, Intake, IntakeAction, Now};
 use crate::model::{Instrument, Symbol};
 use crate::rest::Priority;
 use crate::stream::Stream;
@@ -92,7 +92,7 @@ impl Intake {
     }
 
     /// Requests the list by REST if that is due.
-    pub(super) fn refresh_listing(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
+    pub(super) fn refresh_listing(&mut self, now: Now, out: &mut Actions) {
         let Listing { streamed, pending, next_poll, .. } = self.listing;
         if streamed || pending > 0 || now.boot < next_poll {
             return;
@@ -106,13 +106,7 @@ impl Intake {
         self.listing.pending = paths.len();
         self.listing.next_poll = now.boot + POLL_EVERY;
         for (path, symbol) in paths {
-            let (symbol, kind) = (symbol.clone(), FetchKind::Instrument);
-            out.push(IntakeAction::Fetch(Fetch {
-                symbol,
-                kind,
-                path,
-                priority: Priority::Listing,
-            }));
+            out.push(IntakeAction::fetch(symbol, FetchKind::Instrument, path, Priority::Listing));
         }
     }
 

@@ -3,7 +3,7 @@
 //! Heartbeats only show that the socket is open. When market data stops, the intake requests a new snapshot and the
 //! latest trades; a stream that lacks either is stalled.
 
-use super::{EndReason, Intake, IntakeAction, Now};
+use super::{Actions, EndReason, Intake, Now};
 use crate::feed::ConnectionPhase;
 use crate::rest::Priority;
 use crate::stream::{ConfirmationResult, Stream};
@@ -148,18 +148,15 @@ impl Intake {
 
     /// Requests the latest trades of quiet pairs by REST. New subscriptions are confirmed at once; other pairs take
     /// turns.
-    pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
+    pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Actions) {
         if self.phase != ConnectionPhase::Live || self.counts.maintenance.is_some() {
             return;
         }
         let mut turns = 0;
         if now.boot >= self.liveness.next_confirmation {
             self.liveness.next_confirmation = now.boot + CONFIRM_EVERY;
-            let waiting = self
-                .streams
-                .values()
-                .filter(|it| it.is_confirming() && !it.is_unconfirmed())
-                .count();
+            let is_waiting = |it: &&Stream| it.is_confirming() && !it.is_unconfirmed();
+            let waiting = self.streams.values().filter(is_waiting).count();
             turns = (1 + self.streams.len() / PAIRS_PER_CONFIRMATION).saturating_sub(waiting);
         }
         let venue_us = self.venue_us.max(self.liveness.confirmed_us);

@@ -1,6 +1,6 @@
 //! Sends the pairs' subscription requests in batches, and handles the venue's responses.
 
-use super::{ACK_TIMEOUT, EndReason, Intake, IntakeAction, Now};
+use super::{ACK_TIMEOUT, Actions, EndReason, Intake, IntakeAction, Now};
 use crate::feed::ConnectionPhase;
 use crate::model::Symbol;
 use crate::pace::exponential_delay;
@@ -44,7 +44,7 @@ impl Requests {
 }
 
 impl Intake {
-    pub(super) fn send_requests(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
+    pub(super) fn send_requests(&mut self, now: Now, out: &mut Actions) {
         if now.boot < self.requests.next_batch() {
             return;
         }
@@ -56,20 +56,12 @@ impl Intake {
                     break;
                 }
                 if !unsubscribe.is_empty() {
-                    out.extend(
-                        self.venue
-                            .unsubscribe(channel, &unsubscribe)
-                            .into_iter()
-                            .map(IntakeAction::Send),
-                    );
+                    let messages = self.venue.unsubscribe(channel, &unsubscribe);
+                    out.extend(messages.into_iter().map(IntakeAction::Send));
                 }
                 if !subscribe.is_empty() {
-                    out.extend(
-                        self.venue
-                            .subscribe(channel, &subscribe)
-                            .into_iter()
-                            .map(IntakeAction::Send),
-                    );
+                    let messages = self.venue.subscribe(channel, &subscribe);
+                    out.extend(messages.into_iter().map(IntakeAction::Send));
                 }
             }
         }
@@ -104,10 +96,8 @@ impl Intake {
         due.retain(|(_, it)| it.request_max(channel) == largest);
         due.truncate(largest.min(self.capabilities.pairs_per_request));
         let except = |other| -> Vec<Symbol> {
-            due.iter()
-                .filter(|(request, _)| *request != other)
-                .map(|(_, it)| it.source.symbol.clone())
-                .collect()
+            let matching = due.iter().filter(|(request, _)| *request != other);
+            matching.map(|(_, it)| it.source.symbol.clone()).collect()
         };
         let (unsubscribe, subscribe) =
             (except(SubscriptionRequest::Subscribe), except(SubscriptionRequest::Unsubscribe));
@@ -152,12 +142,8 @@ impl Intake {
     ) {
         self.counts.refused += 1;
         self.venue_answered(now);
-        tracing::warn!(
-            venue = self.capabilities.venue.as_str(),
-            pairs = symbols.len(),
-            reason,
-            "request refused"
-        );
+        let venue = self.capabilities.venue.as_str();
+        tracing::warn!(venue, pairs = symbols.len(), reason, "request refused");
         if failure == SubscriptionFailure::RateLimit {
             self.requests.throttled = self.requests.throttled.saturating_add(1);
             self.requests.paused_until =
@@ -191,12 +177,8 @@ impl Intake {
                     if self.phase == ConnectionPhase::Subscribing {
                         return Some(EndReason::NotAcknowledged);
                     }
-                    stream.request_failed(
-                        now.boot,
-                        channel,
-                        SubscriptionFailure::Unanswered,
-                        reason,
-                    );
+                    let failure = SubscriptionFailure::Unanswered;
+                    stream.request_failed(now.boot, channel, failure, reason);
                 }
             }
         }

@@ -210,14 +210,9 @@ impl Kraken {
             let instrument = self.instrument(channel, &symbol)?;
             let bids = levels(instrument, &item.bids)?;
             let asks = levels(instrument, &item.asks)?;
-            let at_us = match &item.timestamp {
-                Some(text) => Some(rfc3339_us(text).ok_or_else(|| DecodeError::Field {
-                    channel,
-                    symbol: Some(symbol.clone()),
-                    what: "timestamp",
-                })?),
-                None => None,
-            };
+            let fields = FieldParser { channel, instrument };
+            let parse_time = |text| rfc3339_us(text).ok_or_else(|| fields.malformed("timestamp"));
+            let at_us = item.timestamp.as_deref().map(parse_time).transpose()?;
             out.push(VenueEvent::Book(BookMessage {
                 symbol,
                 snapshot,
@@ -273,27 +268,18 @@ fn decode_response(
         });
         return Ok(());
     }
-    let Some(raw) = envelope.result else {
-        out.push(VenueEvent::Unknown);
-        return Ok(());
-    };
-    let Ok(result) = serde_json::from_str::<AckResult<'_>>(raw.get()) else {
-        out.push(VenueEvent::Unknown);
-        return Ok(());
-    };
-    let channel = match result.channel.as_ref() {
-        "instrument" => Channel::Instrument,
-        "trade" => Channel::Trade,
-        "book" => Channel::Book,
+    let result =
+        envelope.result.and_then(|raw| serde_json::from_str::<AckResult<'_>>(raw.get()).ok());
+    let channel = match result.as_ref().map(|result| result.channel.as_ref()) {
+        Some("instrument") => Channel::Instrument,
+        Some("trade") => Channel::Trade,
+        Some("book") => Channel::Book,
         _ => {
             out.push(VenueEvent::Unknown);
             return Ok(());
         }
     };
-    let symbol = match result.symbol.as_deref() {
-        Some(text) => Some(symbol_of(channel, text)?),
-        None => None,
-    };
+    let symbol = result.and_then(|it| it.symbol).map(|it| symbol_of(channel, &it)).transpose()?;
     out.push(match method {
         "subscribe" => VenueEvent::Subscribed { channel, symbol },
         "unsubscribe" => VenueEvent::Unsubscribed { channel, symbol },
@@ -350,9 +336,5 @@ fn is_snapshot(channel: Channel, kind: Option<&str>) -> Result<bool, DecodeError
 }
 
 fn symbol_of(channel: Channel, text: &str) -> Result<Symbol, DecodeError> {
-    Symbol::parse_exact(text).map_err(|_| DecodeError::Field {
-        channel,
-        symbol: None,
-        what: "symbol",
-    })
+    Symbol::parse_exact(text).or(Err(DecodeError::Field { channel, symbol: None, what: "symbol" }))
 }

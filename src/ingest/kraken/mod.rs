@@ -31,7 +31,7 @@ const SYMBOLS_MAX: usize = 50;
 /// The number of subscription requests that are remembered, in case one is rejected as a whole.
 const RECENT_SUBSCRIPTIONS_MAX: usize = 64;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Kraken {
     depth: u16,
     instruments: BTreeMap<Symbol, Instrument>,
@@ -42,12 +42,7 @@ pub struct Kraken {
 
 impl Kraken {
     pub fn new(depth: u16) -> Self {
-        Self {
-            depth,
-            instruments: BTreeMap::new(),
-            requests: 0,
-            recent_subscriptions: BTreeMap::new(),
-        }
+        Self { depth, ..Self::default() }
     }
 
     /// Returns a new request id that encodes the channel, because a rejection names the symbol but not the channel.
@@ -70,9 +65,8 @@ impl Kraken {
     fn request(&mut self, method: &str, channel: Channel, symbols: &[Symbol]) -> String {
         let names: Vec<&str> = symbols.iter().map(Symbol::as_str).collect();
         let mut params = json!({ "channel": channel.to_string(), "symbol": names });
-        match channel {
-            Channel::Book => params["depth"] = json!(self.depth),
-            Channel::Trade | Channel::Instrument => {}
+        if channel == Channel::Book {
+            params["depth"] = json!(self.depth);
         }
         let req_id = self.request_id(channel);
         if method == "subscribe" {
@@ -107,12 +101,8 @@ fn channel_code(channel: Channel) -> u64 {
 }
 
 fn channel_of_request(req_id: u64) -> Option<Channel> {
-    match req_id % REQUEST_KINDS {
-        1 => Some(Channel::Instrument),
-        2 => Some(Channel::Trade),
-        3 => Some(Channel::Book),
-        _ => None,
-    }
+    let channels = [Channel::Instrument, Channel::Trade, Channel::Book];
+    channels.into_iter().find(|channel| channel_code(*channel) == req_id % REQUEST_KINDS)
 }
 
 impl VenueAdapter for Kraken {
@@ -177,12 +167,7 @@ impl VenueAdapter for Kraken {
     }
 
     fn verify_checksum(&self, book: &Book, _: &Symbol, claimed: u32) -> ChecksumResult {
-        let computed = checksum::book_checksum(book);
-        if computed == claimed {
-            ChecksumResult::Passed
-        } else {
-            ChecksumResult::Failed { computed }
-        }
+        ChecksumResult::of(checksum::book_checksum(book), claimed)
     }
 
     fn set_instrument(&mut self, instrument: Instrument) {

@@ -174,14 +174,9 @@ fn result_of(channel: Channel, body: &[u8]) -> Result<BTreeMap<String, &RawValue
         return Err(DecodeError::ErrorResponse { reason: short(reason) });
     }
     match (envelope.result, warnings.first()) {
-        (Some(result), warning) => {
-            if let Some(warning) = warning {
-                tracing::warn!(
-                    venue = VenueId::Kraken.as_str(),
-                    warning = short(warning),
-                    "warned"
-                );
-            }
+        (Some(result), None) => Ok(result),
+        (Some(result), Some(warning)) => {
+            tracing::warn!(venue = VenueId::Kraken.as_str(), warning = short(warning), "warned");
             Ok(result)
         }
         (None, Some(warning)) => Err(DecodeError::ErrorResponse { reason: short(warning) }),
@@ -194,12 +189,7 @@ mod tests {
     use super::*;
 
     fn btc() -> Instrument {
-        Instrument {
-            symbol: "BTC/USD".parse().expect("a pair"),
-            price_scale: 1,
-            qty_scale: 8,
-            status: crate::model::PairStatus::Trading,
-        }
+        crate::test_util::instrument("BTC/USD", 1)
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use super::Stream;
 use crate::book::Book;
 use crate::feed::{BookGap, FeedEvent, FeedGap};
-use crate::intake::{Fetch, FetchKind, IntakeAction};
+use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::Quote;
 use crate::pace::exponential_delay;
 use crate::rest::Priority;
@@ -37,17 +37,19 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 pub const UNVERIFIED_WINDOW: Duration = Duration::from_secs(300);
 
 /// Where a book's snapshots come from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SnapshotSource {
     /// The stream sends one for each subscription.
+    #[default]
     Stream,
     /// REST, with up to `deep_levels` per side once a shallow snapshot has needed a refill.
     Rest { deep_levels: usize },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum State {
     /// Waiting for the first snapshot of a connection.
+    #[default]
     Starting,
     /// Out of date without an error, for example after a change of tick size.
     Discarded,
@@ -58,8 +60,9 @@ enum State {
     },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Snapshot {
+    #[default]
     NotNeeded,
     /// To be fetched by REST.
     Due {
@@ -70,7 +73,7 @@ enum Snapshot {
     },
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct VerifiedBook {
     levels: Book,
     source: SnapshotSource,
@@ -96,23 +99,7 @@ pub(super) struct VerifiedBook {
 
 impl VerifiedBook {
     pub(super) fn new(levels: Book, source: SnapshotSource) -> Self {
-        Self {
-            levels,
-            source,
-            rest_levels: SHALLOW_LEVELS,
-            state: State::Starting,
-            snapshot: Snapshot::NotNeeded,
-            fetch_failures: 0,
-            recent_failures: VecDeque::new(),
-            at_us: 0,
-            last_update_id: None,
-            may_overlap_snapshot: false,
-            buffered_updates: VecDeque::new(),
-            last_quote: None,
-            unverified_since: None,
-            unverified_spans: VecDeque::new(),
-            crossed_since: None,
-        }
+        Self { levels, source, rest_levels: SHALLOW_LEVELS, ..Self::default() }
     }
 
     /// Discards the state that belongs to a connection.
@@ -234,7 +221,7 @@ impl Stream {
         now: BootTime,
         message: &BookMessage,
         venue: &dyn VenueAdapter,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         let is_subscribed = self.is_subscribed(Channel::Book);
         if !is_subscribed && self.requested_since(Channel::Book).is_none() {
@@ -261,10 +248,8 @@ impl Stream {
         } else {
             return book.buffer_update(message);
         }
-        match message
-            .checksum
-            .map(|sum| venue.verify_checksum(&self.book.levels, &message.symbol, sum))
-        {
+        let verify = |sum| venue.verify_checksum(&self.book.levels, &message.symbol, sum);
+        match message.checksum.map(verify) {
             Some(ChecksumResult::Failed { .. }) => {
                 self.report.checksums_failed += 1;
                 return self.invalidate_book(now, BookGap::Checksum, out);
@@ -281,16 +266,14 @@ impl Stream {
         book.last_quote = book.quote(scales).or(book.last_quote);
     }
 
-    fn snapshot_verified(&mut self, now: BootTime, out: &mut Vec<IntakeAction>) {
+    fn snapshot_verified(&mut self, now: BootTime, out: &mut Actions) {
         let book = &mut self.book;
         if let State::Broken { cause, .. } = std::mem::replace(&mut book.state, State::Valid) {
             let (source, gap) = (self.source.clone(), FeedGap::Book(cause));
             out.push(IntakeAction::Emit(FeedEvent::GapClosed { source, gap }));
         }
         book.unverified_spans.extend(book.unverified_since.take().map(|since| (since, now)));
-        while book.unverified_spans.pop_front_if(|(_, to)| now - *to > UNVERIFIED_WINDOW).is_some()
-        {
-        }
+        book.unverified_spans.retain(|(_, to)| now - *to <= UNVERIFIED_WINDOW);
         // Clear only the reason. The failure count is reset once the book has been stable for a while.
         self.book_subscription
             .iter_mut()
@@ -305,7 +288,7 @@ impl Stream {
         snapshot: Option<BookMessage>,
         at_us: u64,
         venue: &dyn VenueAdapter,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) -> bool {
         let book = &mut self.book;
         if !matches!(book.snapshot, Snapshot::Requested { .. }) {
@@ -320,12 +303,8 @@ impl Stream {
         let last = snapshot.update_range.map(|place| place.last);
         let is_ahead = book.is_valid() && last > book.last_update_id;
         // A snapshot older than the buffered updates cannot be caught up, so keep the current book and retry.
-        let oldest = book
-            .buffered_updates
-            .front()
-            .and_then(|it| it.update_range)
-            .map(|it| it.after)
-            .or(book.last_update_id);
+        let oldest = book.buffered_updates.front().and_then(|it| it.update_range);
+        let oldest = oldest.map(|it| it.after).or(book.last_update_id);
         if book.is_valid() && last < oldest {
             book.snapshot = Snapshot::Due { at: now + FETCH_RETRY };
             return false;
@@ -338,7 +317,7 @@ impl Stream {
     }
 
     /// Marks the book as invalid, which withholds its quote, and requests a new snapshot or sets the book aside.
-    pub fn invalidate_book(&mut self, now: BootTime, cause: BookGap, out: &mut Vec<IntakeAction>) {
+    pub fn invalidate_book(&mut self, now: BootTime, cause: BookGap, out: &mut Actions) {
         self.report.resyncs += 1;
         // If the book is already invalid, the same gap stays open.
         if self.book.broken_since().is_none() {
@@ -400,12 +379,7 @@ impl Stream {
     }
 
     /// Runs the book's periodic checks for an overdue snapshot, a crossed book and a due refill.
-    pub fn check_book(
-        &mut self,
-        now: BootTime,
-        venue: &dyn VenueAdapter,
-        out: &mut Vec<IntakeAction>,
-    ) {
+    pub fn check_book(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Actions) {
         if !self.is_traded() {
             return;
         }
@@ -424,16 +398,10 @@ impl Stream {
         }
         if matches!(self.book.snapshot, Snapshot::Due { at } if now >= at) {
             self.book.snapshot = Snapshot::Requested { since: now };
-            let symbol = self.source.symbol.clone();
-            let path = venue.book_path(&symbol, self.book.rest_levels);
-            out.extend(path.map(|path| {
-                IntakeAction::Fetch(Fetch {
-                    symbol,
-                    kind: FetchKind::Book,
-                    priority: Priority::Book,
-                    path,
-                })
-            }));
+            let symbol = &self.source.symbol;
+            if let Some(path) = venue.book_path(symbol, self.book.rest_levels) {
+                out.push(IntakeAction::fetch(symbol, FetchKind::Book, path, Priority::Book));
+            }
         }
     }
 

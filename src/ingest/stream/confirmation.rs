@@ -4,8 +4,8 @@
 //! nothing about this pair's trades, so every quiet pair is confirmed separately.
 
 use super::Stream;
-use crate::feed::{Fact, FeedEvent, Latest, Via};
-use crate::intake::{Fetch, FetchKind, IntakeAction};
+use crate::feed::{Fact, Latest, Via};
+use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{PairStatus, Trade};
 use crate::pace::exponential_delay;
 use crate::rest::Priority;
@@ -126,10 +126,8 @@ impl Stream {
         };
         // On an idle connection, the most recently traded pair is the most likely to expose a stall.
         let idle = (is_idle && priority != Priority::Candle).then_some((due, Reverse(last_us)));
-        Some((
-            priority,
-            (idle.is_none(), idle, proven_at.0 / URGENCY_BUCKET_NS, self.confirmation_order),
-        ))
+        let bucket = proven_at.0 / URGENCY_BUCKET_NS;
+        Some((priority, (idle.is_none(), idle, bucket, self.confirmation_order)))
     }
 
     /// Returns whether the subscription is waiting for its first confirmation.
@@ -157,21 +155,10 @@ impl Stream {
             && self.instrument.as_ref().is_some_and(|it| it.status == PairStatus::Suspended)
     }
 
-    pub fn confirm(
-        &mut self,
-        priority: Priority,
-        venue: &dyn VenueAdapter,
-        out: &mut Vec<IntakeAction>,
-    ) {
+    pub fn confirm(&mut self, priority: Priority, venue: &dyn VenueAdapter, out: &mut Actions) {
         self.confirmation.requested = Some(self.is_subscribed(Channel::Trade));
-        let symbol = self.source.symbol.clone();
-        let path = venue.latest_trades_path(&symbol);
-        out.push(IntakeAction::Fetch(Fetch {
-            symbol,
-            kind: FetchKind::LatestTrades,
-            path,
-            priority,
-        }));
+        let path = venue.latest_trades_path(&self.source.symbol);
+        out.push(IntakeAction::fetch(&self.source.symbol, FetchKind::LatestTrades, path, priority));
     }
 
     /// Handles the venue's latest trades as of `at_us`. If the stream is `trusted`, the pair is then synced, and its
@@ -182,7 +169,7 @@ impl Stream {
         page: TradePage,
         at_us: u64,
         trusted: bool,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) -> ConfirmationResult {
         let Some(was_subscribed) = self.confirmation.requested.take() else {
             return ConfirmationResult::Inconclusive;
@@ -242,7 +229,7 @@ impl Stream {
     }
 
     /// Extends the proof of a pair that the venue did not trade at `to_us`, once its last trades are known.
-    pub(super) fn prove_halted(&mut self, to_us: u64, out: &mut Vec<IntakeAction>) {
+    pub(super) fn prove_halted(&mut self, to_us: u64, out: &mut Actions) {
         let is_known = !(self.is_suspended() && self.lacks_final_proof());
         if is_known && to_us >= self.confirmed_to_us.saturating_add(HALTED_STEP_US) {
             self.halted_after = self.sequence.last().map(|last| last.id);
@@ -250,12 +237,12 @@ impl Stream {
         }
     }
 
-    fn prove(&mut self, to_us: u64, out: &mut Vec<IntakeAction>) {
+    fn prove(&mut self, to_us: u64, out: &mut Actions) {
         if to_us > self.confirmed_to_us {
             self.confirmed_to_us = to_us;
             let last_id = self.sequence.last().map(|last| last.id);
             let fact = Fact::Latest(Latest { last_id, to_us, is_halted: !self.is_traded() });
-            out.push(IntakeAction::Emit(FeedEvent::Evidence { source: self.source.clone(), fact }));
+            self.emit_evidence(fact, out);
         }
     }
 

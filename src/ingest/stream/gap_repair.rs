@@ -3,7 +3,7 @@
 use super::Stream;
 use crate::feed::{Fact, FeedEvent, FeedGap, Via};
 use crate::ids::IdSet;
-use crate::intake::{Fetch, FetchKind, IntakeAction};
+use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::IdRange;
 use crate::pace::exponential_delay;
 use crate::rest::Priority;
@@ -67,7 +67,7 @@ impl Stream {
         now: BootTime,
         ids: IdRange,
         since_us: u64,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         self.gaps.push(OpenGap::new(ids, since_us, Some(now)));
         self.report.gaps += 1;
@@ -76,7 +76,7 @@ impl Stream {
     }
 
     /// Requests the gap that has been due for longest, one request at a time.
-    pub fn repair(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Vec<IntakeAction>) {
+    pub fn repair(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Actions) {
         if self.page_request.is_some() || self.instrument.is_none() {
             return;
         }
@@ -99,19 +99,14 @@ impl Stream {
         now: BootTime,
         request: PageRequest,
         venue: &dyn VenueAdapter,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         self.page_request = Some(request);
-        let symbol = self.source.symbol.clone();
-        match venue.trades_path(&symbol, request.from) {
-            Some(path) => out.push(IntakeAction::Fetch(Fetch {
-                symbol,
-                kind: FetchKind::Trades,
-                path,
-                priority: Priority::GapRepair,
-            })),
-            None => self.page_failed(now),
-        }
+        let symbol = &self.source.symbol;
+        let Some(path) = venue.trades_path(symbol, request.from) else {
+            return self.page_failed(now);
+        };
+        out.push(IntakeAction::fetch(symbol, FetchKind::Trades, path, Priority::GapRepair));
     }
 
     /// Emits the missing trades in a page of the venue's history. The history may lag behind the stream, so ids count
@@ -121,7 +116,7 @@ impl Stream {
         now: BootTime,
         mut page: TradePage,
         venue: &dyn VenueAdapter,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         let Some(request) = self.page_request.take() else { return };
         let known = |trade| match self.sequence.assign_series(trade) {
@@ -165,10 +160,7 @@ impl Stream {
         let source = self.source.clone();
         for ids in skipped.ranges() {
             self.sequence.dismiss(ids);
-            out.push(IntakeAction::Emit(FeedEvent::Evidence {
-                source: source.clone(),
-                fact: Fact::NotIssued(ids),
-            }));
+            self.emit_evidence(Fact::NotIssued(ids), out);
         }
         for ids in self.sequence.give_up(request.ids) {
             out.push(IntakeAction::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
@@ -184,7 +176,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn close_filled_gaps(&mut self, out: &mut Vec<IntakeAction>) {
+    pub(super) fn close_filled_gaps(&mut self, out: &mut Actions) {
         let (missing, source) = (self.sequence.missing(), &self.source);
         self.gaps.retain(|gap| {
             let open = missing.missing_in(gap.ids) != [gap.ids];

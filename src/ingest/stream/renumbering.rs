@@ -7,7 +7,7 @@
 use super::Stream;
 use super::gap_repair::{REPAIR_WAIT, REPAIR_WAIT_MAX};
 use crate::feed::{Fact, FeedEvent, Via};
-use crate::intake::{Fetch, FetchKind, IntakeAction};
+use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{IdRange, Trade};
 use crate::pace::exponential_delay;
 use crate::rest::Priority;
@@ -66,20 +66,15 @@ impl Stream {
         &mut self,
         now: BootTime,
         venue: &dyn VenueAdapter,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         let due = self.renumbering.as_mut().filter(|it| !it.is_requested && now >= it.retry_at);
         let Some((suspicion, last)) = due.zip(self.sequence.last()) else { return };
         let from = venue.capabilities().paging.cursor_up_to(suspicion.earliest.id, last.at_us);
         if let Some(path) = venue.trades_path(&self.source.symbol, from) {
             suspicion.is_requested = true;
-            let (symbol, kind) = (self.source.symbol.clone(), FetchKind::SeriesStart);
-            out.push(IntakeAction::Fetch(Fetch {
-                symbol,
-                kind,
-                path,
-                priority: Priority::GapRepair,
-            }));
+            let kind = FetchKind::SeriesStart;
+            out.push(IntakeAction::fetch(&self.source.symbol, kind, path, Priority::GapRepair));
         }
     }
 
@@ -88,7 +83,7 @@ impl Stream {
         &mut self,
         now: BootTime,
         page: Option<TradePage>,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         let Some((mut suspicion, last)) = self.renumbering.take().zip(self.sequence.last()) else {
             return;
@@ -144,7 +139,7 @@ impl Stream {
         old_end: TradeMark,
         first: Trade,
         is_proven: bool,
-        out: &mut Vec<IntakeAction>,
+        out: &mut Actions,
     ) {
         let first = series::in_series_of(old_end.id.saturating_add(SERIES_SPAN), first);
         let (source, next) = (self.source.clone(), old_end.id.saturating_add(1));
@@ -152,18 +147,18 @@ impl Stream {
             IdRange { first: next.saturating_add(u64::from(!is_proven)), last: first.id - 1 };
         if !is_proven {
             let ids = IdRange { first: next, last: next };
-            out.push(IntakeAction::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
+            out.push(IntakeAction::Emit(FeedEvent::GapLost { source, ids }));
         }
         let not_issued = (unused.first <= unused.last).then_some(Fact::NotIssued(unused));
         for fact in not_issued.into_iter().chain([Fact::SeriesBegan(first.mark())]) {
-            out.push(IntakeAction::Emit(FeedEvent::Evidence { source: source.clone(), fact }));
+            self.emit_evidence(fact, out);
         }
         self.enter_series(first.mark(), out);
         self.emit_trade(first, Via::History, out);
     }
 
     /// Continues after the first trade of a later series. The coverage repair takes over the old series' gaps.
-    pub(super) fn enter_series(&mut self, first: TradeMark, out: &mut Vec<IntakeAction>) {
+    pub(super) fn enter_series(&mut self, first: TradeMark, out: &mut Actions) {
         self.sequence.dismiss(IdRange { first: 0, last: first.id });
         self.close_filled_gaps(out);
         self.sequence.begin_series(first);

@@ -218,9 +218,7 @@ impl Stream {
             {
                 subscription.state = State::Due;
             }
-            SubscriptionFailure::Pair
-            | SubscriptionFailure::Request
-            | SubscriptionFailure::Unanswered => {
+            _ => {
                 tracing::warn!(%source, %channel, reason, "subscription set aside");
                 subscription.set_aside(now, reason.to_owned(), false);
             }

@@ -7,7 +7,7 @@ use crate::decimal::parse_fixed;
 use crate::feed::{BookGap, ConnectionPhase, FeedEvent, FeedGap, SymbolState, Via};
 use crate::intake::{EndReason, FetchKind};
 use crate::model::{Side, Symbol};
-use crate::test_util::symbol;
+use crate::test_util::{instrument, symbol};
 use crate::venue::{TradeCursor, VenueAdapter};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -52,9 +52,8 @@ impl Recorded {
             IntakeHarness::open(Box::<Binance>::default(), &self.symbols, 1_000, RECORDED_AT_MS);
         assert_eq!(harness.fetches.len(), 1, "one request lists all pairs");
         harness.respond(FetchKind::Instrument, |_| self.pairs.clone());
-        for request in std::mem::take(&mut harness.sent) {
-            let request: Value = serde_json::from_str(&request).expect("json");
-            harness.frame(&json!({ "result": null, "id": request["id"] }).to_string());
+        for request in harness.requests() {
+            harness.frame(json!({ "result": null, "id": request["id"] }));
         }
         assert_eq!((harness.report().phase, harness.fetches.len()), (ConnectionPhase::Live, 4));
         harness
@@ -91,7 +90,7 @@ impl Recorded {
                 continue; // The snapshot already includes this update.
             }
             let of = self.symbols.iter().find(|symbol| self::name(symbol) == name);
-            let report = harness.symbol_report(of.expect("one of ours"));
+            let report = harness.pair(of.expect("one of ours").as_str());
             let quote = report.quote.unwrap_or_else(|| panic!("{report:?}, {:?}", harness.gaps()));
             let is = |text: &Value, scale, ours| {
                 parse_fixed(text.as_str().expect("a number"), scale) == Ok(ours)
@@ -137,8 +136,8 @@ fn updates_received_before_the_snapshot_are_applied() {
         early.frame(frame);
     }
     for symbol in &us.symbols {
-        assert_eq!(late.symbol_report(symbol).quote, early.symbol_report(symbol).quote);
-        assert!(early.symbol_report(symbol).quote.is_some());
+        assert_eq!(late.pair(symbol.as_str()).quote, early.pair(symbol.as_str()).quote);
+        assert!(early.pair(symbol.as_str()).quote.is_some());
     }
     assert_eq!(late.gaps(), []);
 }
@@ -175,12 +174,7 @@ fn trades_are_listed_by_id_and_by_time() {
     let responses: Vec<Value> = serde_json::from_str(&text).expect("answers");
     let mut venue = Binance::default();
     let btc = symbol("BTC/USDT");
-    venue.set_instrument(crate::model::Instrument {
-        symbol: btc.clone(),
-        price_scale: 8,
-        qty_scale: 8,
-        status: crate::model::PairStatus::Trading,
-    });
+    venue.set_instrument(instrument("BTC/USDT", 8));
     let page = venue.decode_trades(&btc, responses[0]["body"].to_string().as_bytes());
     let page = page.expect("a page");
     let ids: Vec<u64> = page.trades.iter().map(|trade| trade.id).collect();
@@ -196,38 +190,35 @@ fn trades_are_listed_by_id_and_by_time() {
 const PAIRS: &str = r#"{"symbols":[{"symbol":"BTCUSD","status":"TRADING","baseAsset":"BTC",
     "quoteAsset":"USD","quotePrecision":8,"filters":[{"filterType":"LOT_SIZE","stepSize":"0.00001000"}]}]}"#;
 
-fn live() -> (IntakeHarness, Symbol) {
-    let btc = symbol("BTC/USD");
-    let pairs = [btc.clone(), symbol("XYZ/USD")];
+fn live() -> IntakeHarness {
+    let pairs = [symbol("BTC/USD"), symbol("XYZ/USD")];
     let mut harness = IntakeHarness::open(Box::<Binance>::default(), &pairs, 100, RECORDED_AT_MS);
-    harness.respond(FetchKind::Instrument, |_| PAIRS.into());
+    harness.respond(FetchKind::Instrument, |_| PAIRS);
     let sent = std::mem::take(&mut harness.sent);
     assert!(sent[0].contains("btcusd@aggTrade") && sent[1].contains("btcusd@depth@100ms"));
     for id in 1..=sent.len() {
-        harness.frame(&json!({ "result": null, "id": id }).to_string());
+        harness.frame(json!({ "result": null, "id": id }));
     }
-    harness.respond(FetchKind::Book, |_| {
-        r#"{"lastUpdateId":7,"bids":[["99.5","1.0"]],"asks":[["100.5","2.0"]]}"#.into()
-    });
-    (harness, btc)
+    harness.respond(
+        FetchKind::Book,
+        |_| r#"{"lastUpdateId":7,"bids":[["99.5","1.0"]],"asks":[["100.5","2.0"]]}"#,
+    );
+    harness
 }
 
 #[test]
 fn unlisted_pair_is_set_aside_and_others_continue() {
-    let (mut harness, btc) = live();
+    let mut harness = live();
     let trade = |id| {
         format!(
             r#"{{"stream":"btcusd@aggTrade","data":{{"e":"aggTrade","E":1,"s":"BTCUSD","a":{id},"p":"100.0",
             "q":"0.00500000","f":1,"l":9,"T":{RECORDED_AT_MS},"m":true,"M":true}}}}"#
         )
     };
-    harness.frame(&trade(4));
-    harness.frame(&trade(5));
-    assert_eq!(harness.symbol_report(&btc).state, SymbolState::Live);
-    assert_eq!(
-        harness.symbol_report(&symbol("XYZ/USD")).set_aside.map(|aside| aside.reason).as_deref(),
-        Some("the venue lists no such pair")
-    );
+    harness.frame(trade(4));
+    harness.frame(trade(5));
+    assert_eq!(harness.pair("BTC/USD").state, SymbolState::Live);
+    assert_eq!(harness.pair("XYZ/USD").set_aside.unwrap().reason, "the venue lists no such pair");
     let FeedEvent::Trade(trade, Via::Feed) = &harness.events[0] else {
         panic!("{:?}", harness.events)
     };
@@ -241,15 +232,14 @@ fn unlisted_pair_is_set_aside_and_others_continue() {
 #[test]
 fn stalled_stream_reconnects_but_quiet_market_does_not() {
     for (last, ends) in [(7, None), (9, Some(EndReason::Stalled))] {
-        let (mut harness, _) = live();
+        let mut harness = live();
         for _ in 0..100 {
             harness.advance(Duration::from_millis(250));
             harness.respond(FetchKind::Book, |_| {
                 format!(r#"{{"lastUpdateId":{last},"bids":[["99.5","1.0"]],"asks":[]}}"#)
             });
-            for ping in std::mem::take(&mut harness.sent) {
-                let ping: Value = serde_json::from_str(&ping).expect("json");
-                harness.frame(&json!({ "result": [], "id": ping["id"] }).to_string());
+            for ping in harness.requests() {
+                harness.frame(json!({ "result": [], "id": ping["id"] }));
             }
         }
         assert_eq!(harness.ended, ends, "{last}");

@@ -46,7 +46,7 @@ impl MockConnection {
         self.next_sequence += 1;
         let frame = json!({ "channel": channel, "client_id": "", "timestamp": timestamp,
             "sequence_num": sequence_num, "events": events });
-        self.harness.frame(&frame.to_string());
+        self.harness.frame(frame);
     }
 
     fn book(&mut self, kind: &str, product: &Value, updates: Vec<Value>) {
@@ -81,11 +81,8 @@ fn recorded_trades_are_complete_and_books_match_the_ticker() {
                     let levels = frame[name].as_array().expect("levels").iter();
                     levels.map(|it| level(side, &it[0], &it[1])).collect()
                 };
-                connection.book(
-                    "snapshot",
-                    product,
-                    [side("bids", "buy"), side("asks", "sell")].concat(),
-                );
+                let levels = [side("bids", "buy"), side("asks", "sell")].concat();
+                connection.book("snapshot", product, levels);
             }
             Some("l2update") => {
                 let changes = frame["changes"].as_array().expect("changes").iter();
@@ -102,7 +99,7 @@ fn recorded_trades_are_complete_and_books_match_the_ticker() {
             // Skip each pair's first ticker, which predates the connection.
             Some("ticker") if !seen.insert(product.to_string()) => {
                 let of = symbol(product.as_str().expect("a name"));
-                let quote = connection.harness.symbol_report(&of).quote.expect("a valid book");
+                let quote = connection.harness.pair(of.as_str()).quote.expect("a valid book");
                 let is = |text: &Value, ours| {
                     parse_fixed(text.as_str().expect("a number"), quote.price_scale) == Ok(ours)
                 };
@@ -126,8 +123,7 @@ const PAIRS: &str = r#"[{"id":"BTC-USD","base_currency":"BTC","quote_currency":"
 
 #[test]
 fn lost_frame_of_any_channel_ends_the_connection() {
-    let btc = symbol("BTC/USD");
-    let mut connection = MockConnection::open(PAIRS, std::slice::from_ref(&btc));
+    let mut connection = MockConnection::open(PAIRS, &[symbol("BTC/USD")]);
     let (bid, ask) =
         (level("buy", &json!("99"), &json!("1")), level("sell", &json!("101"), &json!("1")));
     connection.book("snapshot", &json!("BTC-USD"), vec![bid, ask]);
@@ -142,10 +138,8 @@ fn lost_frame_of_any_channel_ends_the_connection() {
         panic!("a trade")
     };
     assert_eq!((first.id, first.taker), (7, Side::Sell), "the buyer was the maker");
-    assert_eq!(
-        (connection.harness.symbol_report(&btc).state, connection.harness.ended),
-        (SymbolState::Live, None)
-    );
+    assert_eq!(connection.harness.pair("BTC/USD").state, SymbolState::Live);
+    assert_eq!(connection.harness.ended, None);
     connection.next_sequence += 1;
     connection.send("heartbeats", json!([{ "heartbeat_counter": 5 }]));
     assert_eq!(connection.harness.ended, Some(EndReason::FramesLost));

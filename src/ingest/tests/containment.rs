@@ -32,12 +32,12 @@ fn run(harness: &mut IntakeHarness, seconds: u64, mut venue: impl FnMut(&mut Int
 }
 
 fn cause(harness: &IntakeHarness, name: &str) -> Option<SetAsideCause> {
-    harness.symbol_report(&symbol(name)).set_aside.map(|aside| aside.cause)
+    harness.pair(name).set_aside.map(|aside| aside.cause)
 }
 
 /// Returns how far a pair's watermark trails the clock.
 fn lag_ms(harness: &IntakeHarness, name: &str) -> u64 {
-    harness.now.wall.0 - harness.symbol_report(&symbol(name)).watermark_us / 1_000
+    harness.now.wall.0 - harness.pair(name).watermark_us / 1_000
 }
 
 fn trade_ids(harness: &IntakeHarness, name: &str) -> BTreeSet<u64> {
@@ -46,11 +46,6 @@ fn trade_ids(harness: &IntakeHarness, name: &str) -> BTreeSet<u64> {
         _ => None,
     };
     harness.events.iter().filter_map(id).collect()
-}
-
-fn requests(harness: &mut IntakeHarness) -> Vec<Value> {
-    let sent = std::mem::take(&mut harness.sent).into_iter();
-    sent.map(|text| serde_json::from_str(&text).unwrap_or(Value::String(text))).collect()
 }
 
 /// A mock of OKX's trade connection, which sends neither snapshots nor the venue's time.
@@ -75,7 +70,7 @@ impl OkxVenue {
 
     fn respond(&mut self, harness: &mut IntakeHarness) {
         let pair = |base, state| json!({ "baseCcy": base, "quoteCcy": "USD", "tickSz": "0.1", "lotSz": "1", "state": state });
-        let answer = |data: Vec<Value>| json!({ "code": "0", "data": data }).to_string();
+        let answer = |data: Vec<Value>| json!({ "code": "0", "data": data });
         harness.respond(FetchKind::Instrument, |_| {
             answer(vec![pair("BTC", "live"), pair("ODD", self.odd_state)])
         });
@@ -83,7 +78,7 @@ impl OkxVenue {
             let newest = self.newest[usize::from(fetch.symbol.base() == "ODD")];
             answer((1..=newest).rev().take(50).map(Self::row).collect())
         });
-        for request in requests(harness) {
+        for request in harness.requests() {
             if request == "ping" {
                 harness.frame("pong");
             }
@@ -95,7 +90,7 @@ impl OkxVenue {
                     true => json!({ "event": "error", "code": "60018", "msg": text }),
                     false => json!({ "event": request["op"], "arg": arg }),
                 };
-                harness.frame(&answer.to_string());
+                harness.frame(answer);
             }
         }
     }
@@ -111,7 +106,7 @@ fn quiet_pairs_stay_live_and_their_watermarks_advance() {
         assert!(summary.live && summary.silent.0 < 10_000, "{summary:?}");
         assert!(lag_ms(harness, "BTC/USD").max(lag_ms(harness, "ODD/USD")) < 10_000);
     });
-    assert!(pairs().iter().all(|pair| harness.symbol_report(pair).state == SymbolState::Live));
+    assert!(pairs().iter().all(|pair| harness.pair(pair.as_str()).state == SymbolState::Live));
     assert_eq!((trade_ids(&harness, "BTC/USD").len(), harness.ended), (7, None));
 }
 
@@ -143,7 +138,7 @@ fn a_stream_that_withholds_trades_is_replaced_and_then_counts_as_down() {
     assert!(stalls > 2 && !summary.live && summary.silent.0 > 50_000, "{stalls}, {summary:?}");
     run(&mut harness, 1, |harness| venue.respond(harness));
     let arg = json!({ "channel": "trades-all", "instId": "BTC-USD" });
-    harness.frame(&json!({ "arg": arg, "data": [OkxVenue::row(venue.newest[0])] }).to_string());
+    harness.frame(json!({ "arg": arg, "data": [OkxVenue::row(venue.newest[0])] }));
     assert!(harness.report().live);
 }
 
@@ -161,7 +156,7 @@ fn refused_pair_is_retried_with_backoff_on_the_same_connection() {
     );
     venue.refuses_odd = false;
     run(&mut harness, 300, |harness| venue.respond(harness));
-    assert_eq!(harness.symbol_report(&symbol("ODD/USD")).state, SymbolState::Live);
+    assert_eq!(harness.pair("ODD/USD").state, SymbolState::Live);
 }
 
 #[test]
@@ -205,46 +200,43 @@ impl KrakenVenue {
         let pair = |symbol, decimals| json!({ "symbol": symbol, "status": "online", "price_precision": decimals, "qty_precision": 0 });
         let pairs = [pair("BTC/USD", 2), pair("ODD/USD", self.odd_decimals)];
         let frame = json!({ "channel": "instrument", "type": kind, "data": { "pairs": pairs } });
-        harness.frame(&frame.to_string());
+        harness.frame(frame);
     }
 
     fn book(&self, harness: &mut IntakeHarness, kind: &str, name: &str) {
         let is_odd = name == "ODD/USD";
         let unit = 10i64.pow(if is_odd { self.odd_decimals } else { 2 });
         let mut book = Book::new(10);
-        book.load_snapshot(
-            &[Level { price: 99 * unit, qty: 1 }],
-            &[Level { price: 101 * unit, qty: 1 }],
-        );
+        let levels = |price: i64| [Level { price: price * unit, qty: 1 }];
+        book.load_snapshot(&levels(99), &levels(101));
         let checksum = book_checksum(&book) ^ u32::from(is_odd && self.odd_is_corrupt);
         let data = json!({ "symbol": name, "bids": [{ "price": 99, "qty": 1 }],
             "asks": [{ "price": 101, "qty": 1 }], "checksum": checksum });
-        harness.frame(&json!({ "channel": "book", "type": kind, "data": [data] }).to_string());
+        harness.frame(json!({ "channel": "book", "type": kind, "data": [data] }));
     }
 
     fn trade(harness: &mut IntakeHarness, id: u64) {
         let data = json!({ "symbol": "ODD/USD", "side": "buy", "price": 100.1, "qty": 1,
             "trade_id": id, "timestamp": "2026-07-10T00:00:00Z" });
-        harness.frame(&json!({ "channel": "trade", "type": "update", "data": [data] }).to_string());
+        harness.frame(json!({ "channel": "trade", "type": "update", "data": [data] }));
     }
 
     fn respond(&mut self, harness: &mut IntakeHarness) {
         harness.frame(r#"{"channel":"heartbeat"}"#);
-        let page =
-            |_: &Fetch| json!({ "result": { "ODD": self.history, "last": "0" } }).to_string();
+        let page = |_: &Fetch| json!({ "result": { "ODD": self.history, "last": "0" } });
         harness.respond(FetchKind::Trades, page);
-        for request in requests(harness) {
+        for request in harness.requests() {
             let (method, channel) = (&request["method"], &request["params"]["channel"]);
             for name in request["params"]["symbol"].as_array().into_iter().flatten() {
                 let result = json!({ "channel": channel, "symbol": name });
-                harness.frame(&json!({ "method": method, "result": result }).to_string());
+                harness.frame(json!({ "method": method, "result": result }));
                 if method == "subscribe" && channel == "book" {
                     self.odd_snapshots += u32::from(name == "ODD/USD");
                     self.book(harness, "snapshot", name.as_str().unwrap());
                 }
             }
         }
-        if harness.symbol_report(&symbol("BTC/USD")).quote.is_some() {
+        if harness.pair("BTC/USD").quote.is_some() {
             self.book(harness, "update", "BTC/USD");
         }
     }
@@ -259,15 +251,15 @@ fn corrupt_book_is_set_aside_without_affecting_other_data() {
         venue.respond(harness);
         id += 1;
         KrakenVenue::trade(harness, id);
-        assert!(harness.symbol_report(&symbol("BTC/USD")).quote.is_some() && harness.report().live);
-        assert!(harness.symbol_report(&symbol("ODD/USD")).quote.is_none());
+        assert!(harness.pair("BTC/USD").quote.is_some() && harness.report().live);
+        assert!(harness.pair("ODD/USD").quote.is_none());
     });
     assert_eq!((cause(&harness, "ODD/USD"), harness.ended), (Some(SetAsideCause::Book), None));
     assert_eq!(trade_ids(&harness, "ODD/USD"), (1..=id).collect());
     assert_eq!(venue.odd_snapshots, 7 + 5, "seven quick attempts, then slow ones");
     venue.odd_is_corrupt = false;
     run(&mut harness, 300, |harness| venue.respond(harness));
-    assert_eq!(harness.symbol_report(&symbol("ODD/USD")).state, SymbolState::Live);
+    assert_eq!(harness.pair("ODD/USD").state, SymbolState::Live);
 }
 
 #[test]
@@ -277,9 +269,9 @@ fn tick_size_change_reloads_the_book_without_misscaled_quotes() {
     for decimals in [1, 3] {
         venue.odd_decimals = decimals;
         venue.list(&mut harness, "update");
-        assert_eq!(harness.symbol_report(&symbol("ODD/USD")).quote, None);
+        assert_eq!(harness.pair("ODD/USD").quote, None);
         run(&mut harness, 3, |harness| venue.respond(harness));
-        let quote = harness.symbol_report(&symbol("ODD/USD")).quote.unwrap();
+        let quote = harness.pair("ODD/USD").quote.unwrap();
         assert_eq!(quote.bid.price, 99 * 10i64.pow(quote.price_scale.into()));
     }
     assert_eq!(harness.gaps(), []);
@@ -302,7 +294,7 @@ fn bad_history_row_is_skipped_and_older_precision_is_read() {
     let is_exact = |event: &FeedEvent| matches!(event, FeedEvent::Trade(it, _) if (it.id, it.price, it.price_scale) == (2, 10_001, 2));
     assert!(harness.events.iter().any(is_exact));
     run(&mut harness, 30, |harness| venue.respond(harness));
-    let odd = harness.symbol_report(&symbol("ODD/USD"));
+    let odd = harness.pair("ODD/USD");
     assert_eq!((odd.ids_lost, odd.gaps_open), (1, 0));
 }
 
@@ -310,15 +302,14 @@ fn bad_history_row_is_skipped_and_older_precision_is_read() {
 fn maintenance_hides_prices_keeps_the_connection_and_ends_with_fresh_books() {
     let (mut venue, mut harness) = KrakenVenue::open();
     run(&mut harness, 5, |harness| venue.respond(harness));
-    let status =
-        |system| json!({ "channel": "status", "data": [{ "system": system }] }).to_string();
-    harness.frame(&status("maintenance"));
+    let status = |system| json!({ "channel": "status", "data": [{ "system": system }] });
+    harness.frame(status("maintenance"));
     run(&mut harness, 300, |harness| venue.respond(harness));
     let report = harness.report();
     assert_eq!((report.live, report.maintenance.as_deref()), (false, Some("maintenance")));
     assert!(report.symbols.values().all(|it| it.quote.is_none() && it.last_quote.is_some()));
     let snapshots = venue.odd_snapshots;
-    harness.frame(&status("online"));
+    harness.frame(status("online"));
     run(&mut harness, 2, |harness| venue.respond(harness));
     assert_eq!(
         (harness.report().live, venue.odd_snapshots - snapshots, harness.ended),
@@ -355,8 +346,8 @@ impl BinanceVenue {
             let bids: Vec<_> = (0..limit(fetch)).map(bid).collect();
             rest(json!({ "lastUpdateId": self.change, "bids": bids, "asks": [["9000", "1"]] }))
         });
-        for request in requests(harness) {
-            harness.frame(&json!({ "result": null, "id": request["id"] }).to_string());
+        for request in harness.requests() {
+            harness.frame(json!({ "result": null, "id": request["id"] }));
         }
     }
 
@@ -366,7 +357,7 @@ impl BinanceVenue {
         (self.top, self.change) = (self.top - 2, self.change + 1);
         let data = json!({ "E": harness.now.wall.0, "s": "BTCUSD", "U": self.change, "u": self.change,
             "b": swept, "a": [] });
-        harness.frame(&json!({ "stream": "btcusd@depth@100ms", "data": data }).to_string());
+        harness.frame(json!({ "stream": "btcusd@depth@100ms", "data": data }));
     }
 }
 
@@ -377,8 +368,7 @@ fn moving_price_refills_the_book_without_losing_the_quote() {
     run(&mut harness, 200, |harness| {
         venue.sweep_bids(harness);
         venue.respond(harness);
-        let quote =
-            harness.symbol_report(&symbol("BTC/USD")).quote.expect("a quote at every moment");
+        let quote = harness.pair("BTC/USD").quote.expect("a quote at every moment");
         assert_eq!(quote.bid.price.cast_unsigned(), venue.top);
     });
     assert_eq!(
@@ -398,19 +388,19 @@ fn a_reconnect_while_rest_is_unavailable_keeps_the_trades_coming() {
         venue.respond(harness);
         id += 1;
         let data = json!({ "s": "BTCUSD", "a": id, "p": "5000", "q": "1", "T": harness.now.wall.0, "m": true });
-        harness.frame(&json!({ "stream": "btcusd@aggTrade", "data": data }).to_string());
+        harness.frame(json!({ "stream": "btcusd@aggTrade", "data": data }));
         assert!(harness.report().live);
     });
     assert_eq!((trade_ids(&harness, "BTC/USD").len(), harness.ended), (480, None));
     venue.rest_is_up = true;
     run(&mut harness, 31, |harness| venue.respond(harness));
-    assert!(harness.symbol_report(&symbol("BTC/USD")).quote.is_some());
+    assert!(harness.pair("BTC/USD").quote.is_some());
 }
 
 #[test]
 fn rest_snapshot_gives_no_quote_while_the_stream_is_stalled() {
     let (mut venue, mut harness) = BinanceVenue::open();
-    let quote = |harness: &IntakeHarness| harness.symbol_report(&symbol("BTC/USD")).quote;
+    let quote = |harness: &IntakeHarness| harness.pair("BTC/USD").quote;
     run(&mut harness, 2, |harness| venue.respond(harness));
     assert!(quote(&harness).is_some_and(|quote| quote.at_us >= START_MS * 1_000));
     venue.change += 1; // The stream never delivers this update.

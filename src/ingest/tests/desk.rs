@@ -5,9 +5,11 @@ use crate::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};
 use crate::model::Symbol;
 use crate::rest::RestResponse;
 use crate::sequence::ResumePoints;
+use crate::test_util::symbol;
 use crate::venue::VenueAdapter;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
+use serde_json::Value;
 use std::time::Duration;
 
 pub struct IntakeHarness {
@@ -44,18 +46,20 @@ impl IntakeHarness {
         harness
     }
 
-    pub fn frame(&mut self, frame: &str) {
+    pub fn frame(&mut self, frame: impl ToString) {
+        let frame = frame.to_string();
         self.run_step(|intake, now, actions| intake.on_frame(now, frame.as_bytes(), actions));
     }
 
     /// Responds to all pending REST requests of this kind.
-    pub fn respond(&mut self, kind: FetchKind, body: impl Fn(&Fetch) -> String) {
+    pub fn respond<B: ToString>(&mut self, kind: FetchKind, body: impl Fn(&Fetch) -> B) {
         let pending = std::mem::take(&mut self.fetches);
         let (now, later): (Vec<_>, Vec<_>) = pending.into_iter().partition(|it| it.kind == kind);
         self.fetches = later;
         for fetch in now {
             // An empty body simulates a failed request.
-            let response = Some(RestResponse { body: body(&fetch).into(), at: self.now.wall });
+            let body = body(&fetch).to_string().into();
+            let response = Some(RestResponse { body, at: self.now.wall });
             let response = response.filter(|response| !response.body.is_empty());
             self.run_step(|intake, at, actions| {
                 intake.on_rest_response(at, &fetch, response.as_ref(), actions)
@@ -94,8 +98,14 @@ impl IntakeHarness {
         self.intake.report(self.now)
     }
 
-    pub fn symbol_report(&self, symbol: &Symbol) -> SymbolReport {
-        self.report().symbols[symbol].clone()
+    pub fn pair(&self, name: &str) -> SymbolReport {
+        self.report().symbols[&symbol(name)].clone()
+    }
+
+    /// Takes the pending WebSocket requests. A request that is not JSON becomes a string.
+    pub fn requests(&mut self) -> Vec<Value> {
+        let parse = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
+        self.sent.drain(..).map(parse).collect()
     }
 
     pub fn gaps(&self) -> Vec<FeedGap> {

@@ -1,12 +1,11 @@
 //! Tests with damaged input: dropped updates are detected, damaged frames are quarantined, and nothing panics.
 
+use crate::test_util::{instrument, symbol};
 use proptest::prelude::*;
 
 use super::replay::{Recording, events, kraken};
 use super::samples;
 use crate::book::Book;
-use crate::model::Instrument;
-use crate::test_util::symbol;
 use crate::venue::{BookMessage, ChecksumResult, VenueAdapter, VenueEvent};
 
 /// Drops each recorded update in turn, and checks whether the next frame's checksum detects it.
@@ -69,22 +68,9 @@ fn each_known_frame_kind_is_recognised() {
         .flat_map(|frame| events(&mut kraken(), frame))
         .map(|event| format!("{event:?}").split([' ', '(', '{']).next().unwrap_or("").to_owned())
         .collect();
-    assert_eq!(
-        kinds,
-        [
-            "Book",
-            "Trades",
-            "Instrument",
-            "ListingComplete",
-            "Time",
-            "Subscribed",
-            "Refused",
-            "Time",
-            "Heartbeat",
-            "Status",
-            "Heartbeat"
-        ]
-    );
+    let expected = "Book Trades Instrument ListingComplete Time Subscribed Refused Time Heartbeat \
+                    Status Heartbeat";
+    assert_eq!(kinds.join(" "), expected);
     assert_eq!(events(&mut kraken(), r#"{"channel":"tomorrow","data":7}"#), [VenueEvent::Unknown]);
     assert_eq!(events(&mut kraken(), r#"{"channel":"ticker"}"#), [VenueEvent::Ignored]);
     assert_eq!(events(&mut kraken(), "{}"), [VenueEvent::Unknown]);
@@ -132,7 +118,7 @@ proptest! {
             }
         }
         let mut venue = kraken();
-        venue.set_instrument(Instrument { symbol: symbol("ETH/USD"), price_scale: 2, qty_scale: 8, status: crate::model::PairStatus::Trading });
+        venue.set_instrument(instrument("ETH/USD", 2));
         let mut out = Vec::new();
         if venue.decode(&frame, &mut out).is_err() {
             prop_assert!(out.is_empty());

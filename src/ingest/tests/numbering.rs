@@ -4,12 +4,12 @@ use crate::book::Book;
 use crate::feed::{Fact, FeedEvent, Latest, Via};
 use crate::ids::IdSet;
 use crate::intake::{Fetch, FetchKind, IntakeAction};
-use crate::model::{IdRange, Instrument, PairStatus, Trade, VenueId};
+use crate::model::{IdRange, Trade, VenueId};
 use crate::sequence::TradeMark;
 use crate::series::SERIES_SPAN;
 use crate::settings::VenueSettings;
 use crate::stream::{SnapshotSource, Stream};
-use crate::test_util::{source, trade};
+use crate::test_util::{instrument, source, trade};
 use crate::venue::{Channel, Paging, TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
@@ -36,15 +36,7 @@ impl Market {
         let mut stream =
             Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
         let now = BootTime::default() + Duration::from_secs(600_000);
-        stream.update_listing(
-            now,
-            Some(Instrument {
-                symbol: source().symbol,
-                price_scale: 1,
-                qty_scale: 8,
-                status: PairStatus::Trading,
-            }),
-        );
+        stream.update_listing(now, Some(instrument("BTC/USD", 1)));
         let (venue, (trades, events)) = (VenueSettings::of(venue).adapter(), Default::default());
         let mut market = Self {
             venue,
@@ -130,16 +122,11 @@ impl Market {
                 (listed.rev().filter(|it| it.id < number("after=")).take(100).collect(), 100)
             }
         };
-        let next = trades
-            .last()
-            .filter(|_| trades.len() == full)
-            .map(|it| TradeCursor { at_us: it.at_us, id: None });
+        let pages_by_time = self.venue.capabilities().paging == Paging::ByTime;
+        let last = trades.last().filter(|_| pages_by_time && trades.len() == full);
+        let next = last.map(|it| TradeCursor { at_us: it.at_us, id: None });
         trades.sort_by_key(|it| it.id);
-        TradePage {
-            trades,
-            next: next.filter(|_| self.venue.capabilities().paging == Paging::ByTime),
-            unreadable: 0,
-        }
+        TradePage { trades, next, unreadable: 0 }
     }
 
     /// Restarts the ids at 1. Only a venue that pages by time keeps listing the old series.
@@ -161,12 +148,9 @@ impl Market {
     }
 
     fn assert_every_trade_once_and_in_order(&self) {
-        let stored = self.stored();
-        assert!(
-            stored.iter().map(|it| it.at_us).eq(self.trades.iter().map(|it| it.at_us)),
-            "{:?}",
-            self.venue.capabilities().venue
-        );
+        let (stored, venue) = (self.stored(), self.venue.capabilities().venue);
+        let times = self.trades.iter().map(|it| it.at_us);
+        assert!(stored.iter().map(|it| it.at_us).eq(times), "{venue:?}");
         assert!(stored.iter().map(|it| it.id % SERIES_SPAN).eq(self.trades.iter().map(|it| it.id)));
         assert_eq!(self.stream.report(self.now).gaps_open, 0);
     }
@@ -187,12 +171,9 @@ impl Market {
     }
 
     fn confirmations(&self) -> Vec<Latest> {
-        let latest = |event: &FeedEvent| {
-            if let FeedEvent::Evidence { fact: Fact::Latest(it), .. } = event {
-                Some(*it)
-            } else {
-                None
-            }
+        let latest = |event: &FeedEvent| match event {
+            FeedEvent::Evidence { fact: Fact::Latest(it), .. } => Some(*it),
+            _ => None,
         };
         self.events.iter().filter_map(latest).collect()
     }
@@ -262,10 +243,9 @@ fn restarted_ids_begin_a_new_series_and_no_trade_is_dropped() {
             market.run(30, 0);
             market.assert_every_trade_once_and_in_order();
             let (not_issued, lost) = market.absent();
+            assert!(lost.is_empty());
             assert!(
-                lost.is_empty()
-                    && not_issued
-                        .contains_all(IdRange { first: last + 1, last: series * SERIES_SPAN })
+                not_issued.contains_all(IdRange { first: last + 1, last: series * SERIES_SPAN })
             );
         }
     }
@@ -280,10 +260,8 @@ fn missed_id_restart_is_proven_only_if_both_series_are_listed() {
         market.run(2, 1_200);
         market.run(30, 0);
         let is_listed = market.listed_from == 0;
-        assert_eq!(
-            market.absent().1,
-            if is_listed { IdSet::new() } else { IdSet::span(5_011, 5_011) }
-        );
+        let lost = if is_listed { IdSet::new() } else { IdSet::span(5_011, 5_011) };
+        assert_eq!(market.absent().1, lost);
         market.trades.drain(10..if is_listed { 10 } else { 15 });
         market.assert_every_trade_once_and_in_order();
     }
@@ -298,10 +276,8 @@ fn one_wrongly_dated_frame_begins_no_series() {
         market.run(30, 1);
         market.run(30, 0);
         market.assert_every_trade_once_and_in_order();
-        assert!(
-            market.absent().0.is_empty()
-                && market.confirmations().last().unwrap().to_us + 15_000_000 > market.now_us()
-        );
+        assert!(market.absent().0.is_empty());
+        assert!(market.confirmations().last().unwrap().to_us + 15_000_000 > market.now_us());
     }
 }
 
@@ -312,11 +288,6 @@ fn new_worker_adopts_the_id_series_of_another_region() {
     let (now, mut out) = (BootTime::default(), Vec::new());
     stream.on_fact(now, Fact::SeriesBegan(TradeMark { id: SERIES_SPAN + 1, at_us: 1 }), &mut out);
     stream.on_trade(now, trade(700), &mut out);
-    assert_eq!(
-        out,
-        [IntakeAction::Emit(FeedEvent::Trade(
-            Trade { id: SERIES_SPAN + 700, ..trade(700) },
-            Via::Feed
-        ))]
-    );
+    let stored = Trade { id: SERIES_SPAN + 700, ..trade(700) };
+    assert_eq!(out, [IntakeAction::Emit(FeedEvent::Trade(stored, Via::Feed))]);
 }

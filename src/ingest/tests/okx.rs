@@ -43,11 +43,10 @@ fn open(channel: Channel, pairs: &Value) -> IntakeHarness {
         .collect();
     let mut harness =
         IntakeHarness::open(Box::new(Okx::new(channel)), &symbols, 400, RECORDED_AT_MS);
-    harness.respond(FetchKind::Instrument, |_| pairs.to_string());
-    for request in std::mem::take(&mut harness.sent).iter().filter(|text| *text != "ping") {
-        let request: Value = serde_json::from_str(request).expect("json");
+    harness.respond(FetchKind::Instrument, |_| pairs);
+    for request in harness.requests().into_iter().filter(|request| request != "ping") {
         for argument in request["args"].as_array().expect("arguments") {
-            harness.frame(&json!({ "event": "subscribe", "arg": argument }).to_string());
+            harness.frame(json!({ "event": "subscribe", "arg": argument }));
         }
     }
     assert_eq!(harness.report().phase, ConnectionPhase::Live);
@@ -70,7 +69,7 @@ fn every_recorded_checksum_agrees_and_no_trade_is_missing() {
             if frame.contains(r#""channel":"books""#) && frame.contains(r#""data""#) {
                 books.frame(&frame);
             } else if frame.contains(r#""channel":"trades""#) && frame.contains(r#""data""#) {
-                all.frame(&frame.replace(r#""trades""#, r#""trades-all""#));
+                all.frame(frame.replace(r#""trades""#, r#""trades-all""#));
             }
         }
         let report = books.report();
@@ -86,23 +85,21 @@ fn sequence_gaps_are_detected_and_sequence_resets_are_accepted() {
     let pair = json!({ "instId": "BTC-USD", "baseCcy": "BTC", "quoteCcy": "USD", "tickSz": "0.1",
         "lotSz": "0.00000001", "state": "live" });
     let pairs = json!({ "code": "0", "data": [pair] });
-    let btc = symbol("BTC/USD");
     let mut harness = open(Channel::Book, &pairs);
     let book = |action: &str, before: i64, last: i64, bid: &str| {
         json!({ "arg": { "channel": "books", "instId": "BTC-USD" }, "action": action, "data": [{
             "asks": [["101", "1", "0", "1"]], "bids": [[bid, "1", "0", "1"]], "ts": RECORDED_AT_MS.to_string(),
             "checksum": 0, "prevSeqId": before, "seqId": last }] })
-        .to_string()
     };
-    harness.frame(&book("snapshot", -1, 10, "99"));
-    harness.frame(&book("update", 10, 17, "99.5"));
-    harness.frame(&book("update", 17, 17, "99.5"));
-    harness.frame(&book("update", 17, 3, "99.6"));
-    harness.frame(&book("update", 3, 9, "99.7"));
-    assert_eq!((harness.gaps(), harness.symbol_report(&btc).state), (vec![], SymbolState::Live));
-    harness.frame(&book("update", 12, 15, "99.8"));
+    harness.frame(book("snapshot", -1, 10, "99"));
+    harness.frame(book("update", 10, 17, "99.5"));
+    harness.frame(book("update", 17, 17, "99.5"));
+    harness.frame(book("update", 17, 3, "99.6"));
+    harness.frame(book("update", 3, 9, "99.7"));
+    assert_eq!((harness.gaps(), harness.pair("BTC/USD").state), (vec![], SymbolState::Live));
+    harness.frame(book("update", 12, 15, "99.8"));
     assert_eq!(
-        (harness.gaps(), harness.symbol_report(&btc).quote),
+        (harness.gaps(), harness.pair("BTC/USD").quote),
         (vec![FeedGap::Book(BookGap::Missing)], None)
     );
 
@@ -113,15 +110,16 @@ fn sequence_gaps_are_detected_and_sequence_resets_are_accepted() {
     };
     for id in [7, 10] {
         let arg = json!({ "channel": "trades-all", "instId": "BTC-USD" });
-        harness.frame(&json!({ "arg": arg, "data": [trade(id)] }).to_string());
+        harness.frame(json!({ "arg": arg, "data": [trade(id)] }));
     }
     assert_eq!(harness.gaps(), [FeedGap::Trades(IdRange { first: 8, last: 9 })]);
     assert!(harness.fetches[0].path.ends_with("instId=BTC-USD&type=1&after=108&limit=100"));
-    harness.respond(FetchKind::Trades, |_| {
-        json!({ "code": "0", "data": [trade(10), trade(9), trade(8), trade(7)] }).to_string()
-    });
+    harness.respond(
+        FetchKind::Trades,
+        |_| json!({ "code": "0", "data": [trade(10), trade(9), trade(8), trade(7)] }),
+    );
     assert_eq!(
-        (harness.symbol_report(&btc).trades, harness.symbol_report(&btc).state),
+        (harness.pair("BTC/USD").trades, harness.pair("BTC/USD").state),
         (4, SymbolState::Live)
     );
 }

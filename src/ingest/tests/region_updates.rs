@@ -17,11 +17,8 @@ fn disconnected_feed_continues_with_trades_from_other_regions() {
     let now = Now { boot: BootTime(1), wall: WallTime(100_000) };
     let mut apply = |update| {
         let mut actions = Vec::new();
-        intake.on_region_update(
-            now,
-            RegionUpdate { region: "us-west-2".into(), update },
-            &mut actions,
-        );
+        let update = RegionUpdate { region: "us-west-2".into(), update };
+        intake.on_region_update(now, update, &mut actions);
         let events = actions.into_iter().map(|act| match act {
             IntakeAction::Emit(event) => event,
             other => panic!("unexpected action while disconnected: {other:?}"),

@@ -1,6 +1,7 @@
 //! Replays recorded Kraken frames through the decoder, book and checksum. The expected counts come from the recordings'
 //! README, and were measured with independent code.
 
+use crate::test_util::{instrument, symbol};
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
@@ -12,8 +13,7 @@ use crate::book::Book;
 use crate::decimal::{decimals_of, parse_fixed};
 use crate::kraken::checksum::{book_checksum, text_checksum};
 use crate::kraken::{Kraken, v1};
-use crate::model::{Instrument, Side};
-use crate::test_util::symbol;
+use crate::model::Side;
 use crate::venue::{ChecksumResult, VenueAdapter, VenueEvent};
 
 #[derive(Deserialize)]
@@ -27,12 +27,7 @@ pub struct Recording<'a> {
 /// Returns a Kraken adapter that knows the declared precision of BTC/USD.
 pub fn kraken() -> Kraken {
     let mut venue = Kraken::new(10);
-    venue.set_instrument(Instrument {
-        symbol: symbol("BTC/USD"),
-        price_scale: 1,
-        qty_scale: 8,
-        status: crate::model::PairStatus::Trading,
-    });
+    venue.set_instrument(instrument("BTC/USD", 1));
     venue
 }
 
@@ -74,12 +69,7 @@ fn the_same_v2_frames_at_another_precision_do_not_agree() {
     let text = samples::read("python-kraken-sdk/orderbook-v2.json.gz");
     let recording: Recording<'_> = serde_json::from_str(&text).expect("a recording");
     let mut venue = kraken();
-    venue.set_instrument(Instrument {
-        symbol: symbol("BTC/USD"),
-        price_scale: 2,
-        qty_scale: 8,
-        status: crate::model::PairStatus::Trading,
-    });
+    venue.set_instrument(instrument("BTC/USD", 2));
     let VenueEvent::Book(message) = events(&mut venue, recording.init.get()).remove(0) else {
         panic!("a book frame");
     };
@@ -217,12 +207,7 @@ fn decoded_frames_match_tardis_node_records() {
     let pairs: Vec<Pair<'_>> = serde_json::from_str(&text).expect("pairs");
     assert_eq!(pairs.len(), 6);
     let mut venue = kraken();
-    venue.set_instrument(Instrument {
-        symbol: symbol("AAPLx/USD"),
-        price_scale: 2,
-        qty_scale: 8,
-        status: crate::model::PairStatus::Trading,
-    });
+    venue.set_instrument(instrument("AAPLx/USD", 2));
     for pair in pairs {
         for event in events(&mut venue, pair.frame.get()) {
             match event {

@@ -64,12 +64,8 @@ async fn requests_respect_the_total_and_per_pair_rates() {
 async fn deep_binance_snapshots_stay_within_the_weight_of_a_minute() {
     let (rest, server) = client(VenueId::Binance, Vec::new());
     let pairs: Vec<String> = (0..300).map(|pair| format!("P{pair}/USD")).collect();
-    join_all(
-        pairs
-            .iter()
-            .map(|pair| rest.get(Priority::GapRepair, pair, "/api/v3/depth?symbol=A&limit=1000")),
-    )
-    .await;
+    let path = "/api/v3/depth?symbol=A&limit=1000";
+    join_all(pairs.iter().map(|pair| rest.get(Priority::GapRepair, pair, path))).await;
     let requests = server.requests.lock().unwrap();
     let in_a_minute =
         requests.iter().filter(|(at, _)| *at - requests[0].0 < Duration::from_secs(60));

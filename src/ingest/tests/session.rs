@@ -1,6 +1,9 @@
 //! Tests of the whole session against a mock venue over an in-memory pipe, on tokio's paused clock.
 
-use crate::feed::Fact;
+use crate::feed::{
+    BookGap, ConnectionPhase, Fact, FeedEvent, FeedGap, FeedReport, SymbolState, Via,
+};
+use crate::test_util::{self, source, symbol};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -26,7 +29,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;
 use crate::connections::Connections;
-use crate::feed::{BookGap, ConnectionPhase, FeedEvent, FeedGap, FeedReport, SymbolState, Via};
 use crate::history::{TradeHistory, VenueHistory};
 use crate::kraken::Kraken;
 use crate::kraken::checksum::book_checksum;
@@ -36,7 +38,6 @@ use crate::rest::{RestClient, RestLimits};
 use crate::sequence::{MissingIds, ResumePoint, TradeMark};
 use crate::session::{EVENTS_MAX, Feed};
 use crate::settings::VenueSettings;
-use crate::test_util::{self, symbol};
 use cryptorun_platform::dial::{ByteStream, Dial, Endpoint};
 use cryptorun_platform::web::Web;
 
@@ -62,6 +63,23 @@ struct PipeDial {
 struct MockRest {
     responses: Arc<Mutex<BTreeMap<&'static str, String>>>,
     requested_paths: Arc<Mutex<Vec<String>>>,
+}
+
+impl MockRest {
+    fn respond(&self, path_prefix: &'static str, body: impl ToString) {
+        self.responses.lock().expect("a lock").insert(path_prefix, body.to_string());
+    }
+
+    /// Makes Kraken's list of trades consist of these ids.
+    fn list_trades(&self, ids: impl IntoIterator<Item = u64>) {
+        let row =
+            |id: u64| json!(["100.50000", "0.25000000", START_MS / 1_000 + id, "b", "l", "", id]);
+        let rows: Vec<Value> = ids.into_iter().map(row).collect();
+        self.respond(
+            "/0/public/Trades",
+            json!({"error":[],"result":{"XXBTZUSD": rows, "last": "0"}}),
+        );
+    }
 }
 
 #[async_trait]
@@ -101,6 +119,21 @@ struct MockConnection(WebSocketStream<DuplexStream>);
 
 fn venue(resume: Option<ResumePoint>) -> MockVenue {
     start_session(VenueId::Kraken, resume, true)
+}
+
+/// Starts a Kraken session and acknowledges its subscriptions.
+async fn subscribed() -> (MockVenue, MockConnection) {
+    let mut venue = venue(None);
+    let connection = venue.accept_live().await;
+    (venue, connection)
+}
+
+/// Like [`subscribed`], and sends trade 1 and a valid book.
+async fn with_snapshots() -> (MockVenue, MockConnection) {
+    let (venue, mut connection) = subscribed().await;
+    connection.send(trades("snapshot", [1])).await;
+    connection.send(book("snapshot", 1_010, true)).await;
+    (venue, connection)
 }
 
 fn start_session(id: VenueId, resume: Option<ResumePoint>, connects: bool) -> MockVenue {
@@ -193,6 +226,10 @@ impl MockVenue {
         ids
     }
 
+    async fn wait_until_live(&mut self) -> Arc<FeedReport> {
+        self.wait_for_report(|report| btc(report).state == SymbolState::Live).await
+    }
+
     async fn wait_for_report(
         &mut self,
         condition: impl FnMut(&Arc<FeedReport>) -> bool,
@@ -254,10 +291,11 @@ fn trades(kind: &str, ids: impl IntoIterator<Item = u64>) -> Value {
     json!({"channel":"trade","type":kind,"data": ids.into_iter().map(row).collect::<Vec<_>>()})
 }
 
-fn rest_page(ids: impl IntoIterator<Item = u64>) -> String {
-    let row = |id: u64| json!(["100.50000", "0.25000000", START_MS / 1_000 + id, "b", "l", "", id]);
-    let rows: Vec<Value> = ids.into_iter().map(row).collect();
-    json!({"error":[],"result":{"XXBTZUSD": rows, "last": "0"}}).to_string()
+/// Returns stored trades that end at id 20 and lack the ids 11 to 13.
+fn resume_point_with_gap() -> ResumePoint {
+    let gap = MissingIds { ids: IdRange { first: 11, last: 13 }, since_us: START_MS * 1_000 };
+    let last = TradeMark { id: 20, at_us: START_MS * 1_000 + 20_000_000 };
+    ResumePoint { last, missing: vec![gap] }
 }
 
 /// Returns a book frame with one level per side. Its checksum is wrong unless `is_valid`.
@@ -277,13 +315,12 @@ fn btc(report: &FeedReport) -> &crate::feed::SymbolReport {
 
 #[tokio::test(start_paused = true)]
 async fn feed_goes_live_and_deduplicates_snapshot_trades() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
+    let (mut venue, mut connection) = subscribed().await;
     connection.send(trades("snapshot", [3, 1, 2])).await;
     connection.send(book("snapshot", 1_010, true)).await;
     connection.send(trades("update", [3, 4])).await;
     assert_eq!(venue.trade_ids(4).await, [1, 2, 3, 4]);
-    let report = venue.wait_for_report(|report| btc(report).state == SymbolState::Live).await;
+    let report = venue.wait_until_live().await;
     assert_eq!(report.phase, ConnectionPhase::Live);
     assert_eq!((btc(&report).trades, btc(&report).duplicates), (4, 1));
     assert_eq!(btc(&report).quote.map(|quote| quote.ask), Some(Level { price: 1_010, qty: 100 }));
@@ -299,15 +336,13 @@ async fn feed_goes_live_and_deduplicates_snapshot_trades() {
 #[tokio::test(start_paused = true)]
 async fn gap_is_reported_and_filled_before_the_watermark_advances() {
     let mut venue = venue(None);
-    venue.rest.responses.lock().expect("a lock").insert("/0/public/Trades", rest_page(1..=9));
+    venue.rest.list_trades(1..=9);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
     connection.send(trades("update", [6])).await;
     assert_eq!(venue.trade_ids(2).await, [1, 2]);
     let gap = FeedGap::Trades(IdRange { first: 3, last: 5 });
-    assert!(
-        matches!(venue.next_non_watermark().await, FeedEvent::GapOpened { gap: named, .. } if named == gap)
-    );
+    assert_eq!(venue.next_non_watermark().await, FeedEvent::GapOpened { source: source(), gap });
     // The trade after the gap is emitted at once. REST's trades 7 to 9 are outside the gap, so they are not emitted.
     assert_eq!(venue.trade_ids(4).await, [6, 3, 4, 5]);
     assert!(matches!(venue.event().await, FeedEvent::GapClosed { gap: named, .. } if named == gap));
@@ -322,14 +357,8 @@ async fn gap_is_reported_and_filled_before_the_watermark_advances() {
 
 #[tokio::test(start_paused = true)]
 async fn trades_missed_during_downtime_are_fetched_on_resume() {
-    let mut venue = venue(Some(ResumePoint {
-        last: TradeMark { id: 20, at_us: START_MS * 1_000 + 20_000_000 },
-        missing: vec![MissingIds {
-            ids: IdRange { first: 11, last: 13 },
-            since_us: START_MS * 1_000,
-        }],
-    }));
-    venue.rest.responses.lock().expect("a lock").insert("/0/public/Trades", rest_page(1..=60));
+    let mut venue = venue(Some(resume_point_with_gap()));
+    venue.rest.list_trades(1..=60);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", 50..=60)).await;
     let mut ids = venue.trade_ids(43).await;
@@ -340,13 +369,7 @@ async fn trades_missed_during_downtime_are_fetched_on_resume() {
 
 #[tokio::test(start_paused = true)]
 async fn a_gap_left_by_an_earlier_run_is_still_a_gap() {
-    let mut venue = venue(Some(ResumePoint {
-        last: TradeMark { id: 20, at_us: START_MS * 1_000 + 20_000_000 },
-        missing: vec![MissingIds {
-            ids: IdRange { first: 11, last: 13 },
-            since_us: START_MS * 1_000,
-        }],
-    }));
+    let mut venue = venue(Some(resume_point_with_gap()));
     let mut connection = venue.accept_live().await;
     connection.send(book("snapshot", 1_010, true)).await;
     connection.send(trades("snapshot", [21])).await;
@@ -358,8 +381,7 @@ async fn a_gap_left_by_an_earlier_run_is_still_a_gap() {
 #[tokio::test(start_paused = true)]
 async fn ids_that_the_venues_list_skips_are_not_issued() {
     let mut venue = venue(None);
-    let page = rest_page([1, 2, 4, 6]);
-    venue.rest.responses.lock().expect("a lock").insert("/0/public/Trades", page);
+    venue.rest.list_trades([1, 2, 4, 6]);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
     connection.send(trades("update", [6])).await;
@@ -401,23 +423,14 @@ async fn gap_holds_the_watermark_for_a_minute_and_repair_continues() {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     });
-    loop {
-        if let FeedEvent::Watermark { .. } = venue.event().await {
-            break;
-        }
-    }
+    while !matches!(venue.event().await, FeedEvent::Watermark { .. }) {}
     assert_eq!(begun.elapsed().as_secs(), 60);
     let requests = venue.rest.requested_paths.lock().expect("a lock").len();
     assert!((4..10).contains(&requests), "asked {requests} times within a minute");
 
-    let responses = venue.rest.responses.clone();
-    responses.lock().expect("a lock").insert("/0/public/Trades", rest_page(1..=6));
+    venue.rest.list_trades(1..=6);
     let report = venue.feed.report.clone();
-    loop {
-        if let FeedEvent::GapClosed { .. } = venue.next_non_watermark().await {
-            break;
-        }
-    }
+    while !matches!(venue.next_non_watermark().await, FeedEvent::GapClosed { .. }) {}
     assert_eq!(btc(&report.borrow()).ids_lost, 0);
     assert!(begun.elapsed() < Duration::from_secs(100));
     feeding.abort();
@@ -425,18 +438,13 @@ async fn gap_holds_the_watermark_for_a_minute_and_repair_continues() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_checksum_hides_the_book_until_a_new_snapshot_passes() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
-    connection.send(trades("snapshot", [1])).await;
-    connection.send(book("snapshot", 1_010, true)).await;
-    venue.wait_for_report(|report| btc(report).state == SymbolState::Live).await;
+    let (mut venue, mut connection) = with_snapshots().await;
+    venue.wait_until_live().await;
     assert_eq!(venue.trade_ids(1).await, [1]);
 
     connection.send(book("update", 1_009, false)).await;
     let gap = FeedGap::Book(BookGap::Checksum);
-    assert!(
-        matches!(venue.next_non_watermark().await, FeedEvent::GapOpened { gap: named, .. } if named == gap)
-    );
+    assert_eq!(venue.next_non_watermark().await, FeedEvent::GapOpened { source: source(), gap });
     let report = venue.wait_for_report(|report| btc(report).checksums_failed == 1).await;
     assert!(matches!(btc(&report).state, SymbolState::Gap { .. }));
     assert_eq!((btc(&report).quote.map(|quote| quote.ask), btc(&report).gaps_open), (None, 1));
@@ -447,17 +455,14 @@ async fn a_failed_checksum_hides_the_book_until_a_new_snapshot_passes() {
         connection.acknowledge(&request).await;
     }
     connection.send(book("snapshot", 1_020, true)).await;
-    assert!(
-        matches!(venue.next_non_watermark().await, FeedEvent::GapClosed { gap: named, .. } if named == gap)
-    );
-    let report = venue.wait_for_report(|report| btc(report).state == SymbolState::Live).await;
+    assert_eq!(venue.next_non_watermark().await, FeedEvent::GapClosed { source: source(), gap });
+    let report = venue.wait_until_live().await;
     assert_eq!(btc(&report).quote.map(|quote| quote.ask), Some(Level { price: 1_020, qty: 100 }));
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_book_snapshot_is_requested_again() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
+    let (mut venue, mut connection) = subscribed().await;
     connection.send(book("update", 1_009, true)).await;
     for method in ["unsubscribe", "subscribe"] {
         let request = connection.expect_request(method, "book").await;
@@ -465,14 +470,13 @@ async fn lost_book_snapshot_is_requested_again() {
     }
     connection.send(trades("snapshot", [1])).await;
     connection.send(book("snapshot", 1_020, true)).await;
-    let report = venue.wait_for_report(|report| btc(report).state == SymbolState::Live).await;
+    let report = venue.wait_until_live().await;
     assert_eq!((btc(&report).resyncs, report.connections), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn pongs_without_market_data_stop_advancing_the_watermark() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
+    let (mut venue, mut connection) = subscribed().await;
     connection.send(trades("snapshot", [1])).await;
     for second in 2..10 {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -495,7 +499,7 @@ async fn trade_in_the_frame_after_a_loss_is_emitted_once() {
     let mut venue = start_session(VenueId::Coinbase, None, true);
     let pairs = json!([{ "id": "BTC-USD", "base_currency": "BTC", "quote_currency": "USD",
         "quote_increment": "0.01", "base_increment": "0.00000001", "status": "online" }]);
-    venue.rest.responses.lock().expect("a lock").insert("/products", pairs.to_string());
+    venue.rest.respond("/products", pairs);
     let trades = |number: u64, ids: std::ops::RangeInclusive<u64>| {
         let trade = |id: u64| {
             json!({ "trade_id": id.to_string(), "product_id": "BTC-USD", "price": "100",
@@ -521,11 +525,8 @@ async fn trade_in_the_frame_after_a_loss_is_emitted_once() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_connection_is_closed() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
-    connection.send(trades("snapshot", [1])).await;
-    connection.send(book("snapshot", 1_010, true)).await;
-    venue.wait_for_report(|report| btc(report).state == SymbolState::Live).await;
+    let (mut venue, _connection) = with_snapshots().await;
+    venue.wait_until_live().await;
     let silent_from = Instant::now();
     let report =
         venue.wait_for_report(|report| report.phase == ConnectionPhase::Disconnected).await;
@@ -536,10 +537,7 @@ async fn silent_connection_is_closed() {
 
 #[tokio::test(start_paused = true)]
 async fn quiet_connection_is_kept_while_snapshot_probes_succeed() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
-    connection.send(trades("snapshot", [1])).await;
-    connection.send(book("snapshot", 1_010, true)).await;
+    let (mut venue, mut connection) = with_snapshots().await;
     let begun = Instant::now();
     let mut requests = Vec::new();
     let mut beats = tokio::time::interval(Duration::from_secs(1));
@@ -584,9 +582,7 @@ async fn quiet_connection_is_kept_while_snapshot_probes_succeed() {
 #[tokio::test(start_paused = true)]
 async fn history_ending_before_a_gap_does_not_mark_trades_lost() {
     let mut venue = venue(None);
-    let responses = venue.rest.responses.clone();
-    let set_response = |page| responses.lock().expect("a lock").insert("/0/public/Trades", page);
-    set_response(rest_page([1, 2]));
+    venue.rest.list_trades([1, 2]);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
     connection.send(trades("update", [6])).await;
@@ -604,41 +600,34 @@ async fn history_ending_before_a_gap_does_not_mark_trades_lost() {
     let requests = requests.iter().filter(|path| path.contains("since=")).count();
     assert!((10..20).contains(&requests), "asked {requests} times within five minutes");
     assert_eq!(btc(&venue.feed.report.borrow()).ids_lost, 0);
-    set_response(rest_page(1..=5)); // A page that ends exactly at the gap's end is enough to fill it.
+    venue.rest.list_trades(1..=5); // A page that ends exactly at the gap's end is enough to fill it.
     assert_eq!(venue.trade_ids(3).await, [3, 4, 5]);
-    assert!(
-        matches!(venue.next_non_watermark().await, FeedEvent::GapClosed { gap: named, .. } if named == gap)
-    );
+    assert_eq!(venue.next_non_watermark().await, FeedEvent::GapClosed { source: source(), gap });
     feeding.abort();
 }
 
 #[tokio::test(start_paused = true)]
 async fn history_query_fails_until_the_list_covers_the_minute() {
     let mock_rest = MockRest::default();
-    let set_response = |path, body| mock_rest.responses.lock().expect("a lock").insert(path, body);
     let pair = json!({"error":[],"result":{"XXBTZUSD":{"pair_decimals":1,"lot_decimals":8}}});
-    set_response("/0/public/AssetPairs", pair.to_string());
-    set_response("/0/public/Trades", rest_page(1..=59));
+    mock_rest.respond("/0/public/AssetPairs", pair);
+    mock_rest.list_trades(1..=59);
     let (clock, web) = (Arc::new(TokioClock::new(WallTime(START_MS))), Arc::new(mock_rest.clone()));
     let limits = RestLimits::per_pair(Duration::from_secs(1));
     let rest = RestClient::new(clock, web, "http://rest", limits).expect("a url");
     let history = VenueHistory::new(Box::new(Kraken::new(10)), Arc::new(rest));
     let from_us = START_MS * 1_000;
-    let source = test_util::source();
+    let source = source();
     let minute = || history.trades(&source, from_us, from_us + 60_000_000);
     assert!(minute().await.is_err(), "the sixtieth second may have had trades");
-    set_response("/0/public/Trades", rest_page(1..=60));
+    mock_rest.list_trades(1..=60);
     assert_eq!(minute().await.expect("a whole minute").len(), 59);
 }
 
 #[tokio::test(start_paused = true)]
 async fn reconnect_does_not_count_as_market_data() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
-    connection.send(trades("snapshot", [1])).await;
-    connection.send(book("snapshot", 1_010, true)).await;
-    let first_data_at =
-        venue.wait_for_report(|report| btc(report).state == SymbolState::Live).await.last_data;
+    let (mut venue, connection) = with_snapshots().await;
+    let first_data_at = venue.wait_until_live().await.last_data;
     assert!(first_data_at.is_some());
     connection.wait_for_close().await;
     let _line = venue.accept_live().await;
@@ -665,8 +654,7 @@ async fn precision_is_fetched_by_rest_if_the_stream_omits_it() {
     let mut venue = venue(None);
     let pair = json!({"error":[],"result":{"XXBTZUSD":
         {"pair_decimals":1,"lot_decimals":8,"status":"online"}}});
-    let responses = venue.rest.responses.clone();
-    responses.lock().expect("a lock").insert("/0/public/AssetPairs", pair.to_string());
+    venue.rest.respond("/0/public/AssetPairs", pair);
     let mut connection = venue.accept().await;
     connection.expect_request("subscribe", "instrument").await;
     let request = connection.expect_request("subscribe", "trade").await;
@@ -706,31 +694,22 @@ async fn a_handshake_refused_with_retry_after_is_not_repeated_earlier() {
 
 #[tokio::test(start_paused = true)]
 async fn unreadable_frames_invalidate_the_book_but_keep_the_connection() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
-    connection.send(trades("snapshot", [1])).await;
-    connection.send(book("snapshot", 1_010, true)).await;
-    venue.wait_for_report(|report| btc(report).state == SymbolState::Live).await;
-    connection
-        .0
-        .send(Message::text("{\"channel\":\"book\",\"ty"))
-        .await
-        .expect("the pipe accepts the write");
-    connection.0.send(Message::binary(vec![0xff, 0x00])).await.expect("the pipe accepts the write");
+    let (mut venue, mut connection) = with_snapshots().await;
+    venue.wait_until_live().await;
+    for frame in [Message::text("{\"channel\":\"book\",\"ty"), Message::binary(vec![0xff, 0x00])] {
+        connection.0.send(frame).await.expect("the pipe accepts the write");
+    }
     connection.send(json!({"channel":"tomorrow"})).await;
     let report = venue.wait_for_report(|report| report.unknown == 1).await;
     assert_eq!((report.quarantined, report.connections, btc(&report).resyncs), (2, 1, 1));
-    let opened = FeedGap::Book(BookGap::Unreadable);
+    let gap = FeedGap::Book(BookGap::Unreadable);
     assert_eq!(venue.trade_ids(1).await, [1]);
-    assert!(
-        matches!(venue.next_non_watermark().await, FeedEvent::GapOpened { gap, .. } if gap == opened)
-    );
+    assert_eq!(venue.next_non_watermark().await, FeedEvent::GapOpened { source: source(), gap });
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_venue_clock_far_ahead_moves_no_watermark() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
+    let (mut venue, mut connection) = subscribed().await;
     connection.send(trades("snapshot", [1])).await;
     connection.send(json!({"method":"pong","time_out":"2027-01-01T00:00:00.000000Z"})).await;
     assert_eq!(venue.trade_ids(1).await, [1]);
@@ -740,8 +719,7 @@ async fn a_venue_clock_far_ahead_moves_no_watermark() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_consumer_loses_nothing() {
-    let mut venue = venue(None);
-    let mut connection = venue.accept_live().await;
+    let (mut venue, mut connection) = subscribed().await;
     let count = 2 * crate::session::EVENTS_MAX as u64;
     let sending = tokio::spawn(async move {
         for first in (1..=count).step_by(64) {

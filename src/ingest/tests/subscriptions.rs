@@ -6,7 +6,7 @@ use crate::intake::FetchKind;
 use crate::kraken::Kraken;
 use crate::model::Symbol;
 use crate::test_util::symbol;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -16,22 +16,16 @@ fn pairs(count: usize) -> Vec<Symbol> {
     (0..count).map(|n| symbol(&format!("P{n:03}/USD"))).collect()
 }
 
-fn requests(harness: &mut IntakeHarness) -> Vec<Value> {
-    std::mem::take(&mut harness.sent)
-        .iter()
-        .map(|text| serde_json::from_str(text).unwrap())
-        .collect()
-}
-
 fn open_binance(pairs: &[Symbol]) -> IntakeHarness {
     let mut harness = IntakeHarness::open(Box::<Binance>::default(), pairs, 100, 1_783_641_600_000);
     let pair = |it: &Symbol| {
         json!({ "status": "TRADING", "baseAsset": it.base(), "quoteAsset": "USD", "quotePrecision": 2,
             "filters": [{ "filterType": "LOT_SIZE", "stepSize": "1" }] })
     };
-    harness.respond(FetchKind::Instrument, |_| {
-        json!({ "symbols": pairs.iter().map(pair).collect::<Vec<_>>() }).to_string()
-    });
+    harness.respond(
+        FetchKind::Instrument,
+        |_| json!({ "symbols": pairs.iter().map(pair).collect::<Vec<_>>() }),
+    );
     harness
 }
 
@@ -40,25 +34,21 @@ fn open_binance(pairs: &[Symbol]) -> IntakeHarness {
 fn subscribe_at_kraken(limit: usize, delay: u64) -> (u64, usize) {
     let pairs = pairs(600);
     let mut harness = IntakeHarness::open(Box::new(Kraken::new(10)), &pairs, 10, 1_783_641_600_000);
-    let listed: Vec<_> = pairs
-        .iter()
-        .map(|it| json!({ "symbol": it, "price_precision": 1, "qty_precision": 1 }))
-        .collect();
-    harness.frame(
-        &json!({ "channel": "instrument", "type": "snapshot", "data": { "pairs": listed } })
-            .to_string(),
-    );
+    let pair = |it| json!({ "symbol": it, "price_precision": 1, "qty_precision": 1 });
+    let listed: Vec<_> = pairs.iter().map(pair).collect();
+    harness
+        .frame(json!({ "channel": "instrument", "type": "snapshot", "data": { "pairs": listed } }));
     let (mut responses, mut subscribed, mut taken, mut most) =
         (VecDeque::new(), BTreeSet::new(), 0, 0);
     for tick in 0..400 {
         taken *= usize::from(tick % 4 > 0);
-        let sent = requests(&mut harness);
+        let sent = harness.requests();
         most = most.max(sent.len());
         for request in sent.iter().filter(|it| it["params"]["symbol"].is_array()) {
             taken += 1;
             let (id, channel) = (&request["req_id"], &request["params"]["channel"]);
             if taken > limit {
-                harness.frame(&json!({ "method": "subscribe", "req_id": id, "success": false, "error": "Exceeded msg rate" }).to_string());
+                harness.frame(json!({ "method": "subscribe", "req_id": id, "success": false, "error": "Exceeded msg rate" }));
                 continue;
             }
             let due =
@@ -67,14 +57,10 @@ fn subscribe_at_kraken(limit: usize, delay: u64) -> (u64, usize) {
             responses.extend(results.map(|it| (due, json!({ "channel": channel, "symbol": it }))));
         }
         while let Some((_, result)) = responses.pop_front_if(|(due, _)| *due <= tick) {
-            harness.frame(
-                &json!({ "method": "subscribe", "success": true, "result": result }).to_string(),
-            );
+            harness.frame(json!({ "method": "subscribe", "success": true, "result": result }));
             if result["channel"] == "book" {
                 let book = json!({ "symbol": result["symbol"], "bids": [{ "price": 1, "qty": 1 }], "asks": [{ "price": 2, "qty": 1 }] });
-                harness.frame(
-                    &json!({ "channel": "book", "type": "snapshot", "data": [book] }).to_string(),
-                );
+                harness.frame(json!({ "channel": "book", "type": "snapshot", "data": [book] }));
             }
             subscribed.insert(result.to_string());
         }
@@ -103,16 +89,16 @@ fn next_batch_waits_a_second_after_a_delayed_response() {
     let pairs = pairs(600);
     let mut harness = open_binance(&pairs);
     // The first batch takes 750 ms to arrive and the second none.
-    let first = requests(&mut harness);
+    let first = harness.requests();
     assert_eq!(first.len(), 4);
     (0..3).for_each(|_| harness.advance(TICK));
     for request in first {
-        harness.frame(&json!({ "id": request["id"], "result": null }).to_string());
+        harness.frame(json!({ "id": request["id"], "result": null }));
     }
     (0..4).for_each(|_| harness.advance(TICK));
-    assert_eq!(requests(&mut harness).len(), 0);
+    assert_eq!(harness.requests().len(), 0);
     harness.advance(TICK);
-    assert_eq!(requests(&mut harness).len(), 4);
+    assert_eq!(harness.requests().len(), 4);
 }
 
 #[test]
@@ -120,23 +106,18 @@ fn a_refused_request_is_halved_until_the_pair_at_fault_is_alone() {
     let pairs = pairs(200);
     let mut harness = open_binance(&pairs);
     for _ in 0..56 {
-        for request in requests(&mut harness) {
+        for request in harness.requests() {
             assert!(request.to_string().len() < 4_096);
             match request.to_string().contains("p077usd@aggTrade") {
-                true => harness
-                    .frame(&json!({ "id": request["id"], "msg": "Invalid request" }).to_string()),
-                false => harness.frame(&json!({ "id": request["id"], "result": null }).to_string()),
+                true => harness.frame(json!({ "id": request["id"], "msg": "Invalid request" })),
+                false => harness.frame(json!({ "id": request["id"], "result": null })),
             }
         }
         harness.advance(TICK);
     }
     let report = harness.report();
-    let set_aside: Vec<_> = report
-        .symbols
-        .iter()
-        .filter(|(_, it)| it.set_aside.is_some())
-        .map(|(it, _)| it.as_str())
-        .collect();
+    let set_aside = report.symbols.iter().filter(|(_, it)| it.set_aside.is_some());
+    let set_aside: Vec<_> = set_aside.map(|(it, _)| it.as_str()).collect();
     assert_eq!(set_aside, ["P077/USD"]);
     assert!(report.refused <= 8, "{}", report.refused);
 }
