@@ -2,9 +2,10 @@
 
 use crate::commands::doctor::Finding;
 use crate::output::screen::Screen;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::sources::SourceKey;
-use cryptorun_core::wire::{Simulation, SimulationRequest};
+use cryptorun_core::wire::{Accepted, Simulation, SimulationRequest};
 use cryptorun_platform::settings::SettingsError;
 use cryptorun_view::args::Format;
 use cryptorun_view::client::Client;
@@ -49,8 +50,8 @@ pub trait Checker: Send + Sync {
     /// Renders a configuration as a `cluster.yaml`.
     fn format_cluster_config(&self, config: &ClusterConfig) -> String;
 
-    /// Replays an exported incident, or returns a message that explains why it cannot.
-    fn simulate(&self, folder: &Path, request: &SimulationRequest) -> Result<Simulation, String>;
+    /// Replays an exported incident.
+    fn simulate(&self, folder: &Path, request: &SimulationRequest) -> Result<Simulation, Failure>;
 }
 
 /// The parts of the binary that commands need, but that this crate must not depend on.
@@ -77,6 +78,11 @@ impl Context {
         table: impl FnOnce(&T, &Screen) -> String,
     ) -> Result<(), Failure> {
         show(self.format, &mut self.screen, value, table)
+    }
+
+    /// Sends a change to the cluster.
+    pub async fn post(&self, path: &str, body: &impl Serialize) -> Result<Accepted, Failure> {
+        self.client.change(Method::Post, path, body).await
     }
 
     /// Returns an optional reason: the given one, or one prompted for on a terminal.

@@ -27,8 +27,9 @@ use commands::{
     audit, cluster, cold, completions, compliance, config, context, data, doctor, hot, notify,
     reconcile, region, replication, reviews, slo, warm, whoami,
 };
-use cryptorun_view::args::ClientArgs;
+use cryptorun_view::args::{ClientArgs, Format};
 use cryptorun_view::client::Client;
+use cryptorun_view::contexts::resolve;
 use cryptorun_view::failure::Failure;
 use invocation::Context;
 use output::screen::Screen;
@@ -54,105 +55,61 @@ pub fn run(verb: Verb, host: &Host) -> Exit {
 type Connect<'c> = &'c (dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync);
 
 async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<'_>) -> Exit {
-    let (client, verb) = match verb {
+    let result = match verb {
         Verb::Config(Family { verb: config::Verb::Check(args), client }) => {
-            let result = config::check::run(args, client.output, host, &mut screen);
-            return report_result(result, &mut screen);
+            config::check::run(args, client.output, host, &mut screen)
         }
-        Verb::Completions(args) => {
-            let result = completions::run(&args, host, &mut screen);
-            return report_result(result, &mut screen);
+        Verb::Completions(args) => completions::run(&args, host, &mut screen),
+        Verb::Context(Family { verb, client }) => context::run(verb, &client, &mut screen),
+        Verb::Replication(Family { verb: replication::Verb::Simulate(args), client })
+            if args.is_offline() =>
+        {
+            replication::simulate::offline(&args, host, client.output, &mut screen)
         }
-        Verb::Context(Family { verb, client }) => {
-            let result = context::run(verb, &client, &mut screen);
-            return report_result(result, &mut screen);
+        Verb::Audit(Family { verb, client }) if verb.is_offline() => {
+            resolve(&client).and_then(|client| audit::offline(verb, &client, &mut screen))
         }
         Verb::Doctor(args) => return doctor::run(args, host, screen, connect).await,
-        Verb::Status { client, args } => {
-            (client, RemoteCommand::Replication(replication::Verb::Status(args)))
-        }
-        Verb::Replication(family) if family.verb.offline().is_some() => {
-            let result = family.verb.offline().map_or(Ok(Exit::Done), |args| {
-                replication::simulate::offline(args, host, family.client.output, &mut screen)
-            });
-            return report_result(result, &mut screen);
-        }
-        Verb::Audit(family) if family.verb.is_offline() => {
-            let result = cryptorun_view::contexts::resolve(&family.client)
-                .and_then(|client| audit::offline(family.verb, &client, &mut screen));
-            return report_result(result, &mut screen);
-        }
-        Verb::Replication(family) => (family.client, RemoteCommand::Replication(family.verb)),
-        Verb::Audit(family) => (family.client, RemoteCommand::Audit(family.verb)),
-        Verb::Cluster(family) => (family.client, RemoteCommand::Cluster(family.verb)),
-        Verb::Region(family) => (family.client, RemoteCommand::Region(family.verb)),
-        Verb::Config(family) => (family.client, RemoteCommand::Config(family.verb)),
-        Verb::Reconcile(family) => (family.client, RemoteCommand::Reconcile(family.verb)),
-        Verb::Reviews(family) => (family.client, RemoteCommand::Reviews(family.verb)),
-        Verb::Data(family) => (family.client, RemoteCommand::Data(family.verb)),
-        Verb::Hot(family) => (family.client, RemoteCommand::Hot(family.verb)),
-        Verb::Cold(family) => (family.client, RemoteCommand::Cold(family.verb)),
-        Verb::Warm(family) => (family.client, RemoteCommand::Warm(family.verb)),
-        Verb::Compliance(family) => (family.client, RemoteCommand::Compliance(family.verb)),
-        Verb::Notify(family) => (family.client, RemoteCommand::Notify(family.verb)),
-        Verb::Slo(args) => (args.client.clone(), RemoteCommand::Slo(args)),
-        Verb::Whoami(client) => (client, RemoteCommand::Whoami),
+        verb => return run_connected(verb, host, screen, connect).await,
     };
-    if client.output == cryptorun_view::args::Format::Table {
-        screen.set_client_options(client.explicit_options());
-    }
-    match connect(&client) {
-        Err(failure) => report_result(Err(failure), &mut screen),
-        Ok(api_client) => {
-            screen.track_committed(api_client.changed());
-            let ca =
-                cryptorun_view::contexts::resolve(&client).ok().and_then(|resolved| resolved.ca);
-            let mut context = Context { client: api_client, screen, format: client.output, ca };
-            let result = verb.run(host, &mut context).await;
-            report_result(result, &mut context.screen)
-        }
-    }
+    report_result(result, &mut screen)
 }
 
-/// A command that contacts the cluster.
-enum RemoteCommand {
-    Replication(replication::Verb),
-    Audit(audit::Verb),
-    Cluster(cluster::Verb),
-    Region(region::Verb),
-    Config(config::Verb),
-    Reconcile(reconcile::Verb),
-    Reviews(reviews::Verb),
-    Data(data::Verb),
-    Hot(hot::Verb),
-    Warm(warm::Verb),
-    Cold(cold::Verb),
-    Compliance(compliance::Verb),
-    Notify(notify::Verb),
-    Slo(slo::Slo),
-    Whoami,
-}
-
-impl RemoteCommand {
-    async fn run(self, host: &Host, context: &mut Context) -> CommandResult {
-        match self {
-            Self::Replication(verb) => replication::run(verb, host, context).await,
-            Self::Audit(verb) => audit::run(verb, context).await,
-            Self::Cluster(verb) => cluster::run(verb, host, context).await,
-            Self::Region(verb) => region::run(verb, context).await,
-            Self::Config(verb) => config::run(verb, host, context).await,
-            Self::Reconcile(verb) => reconcile::run(verb, context).await,
-            Self::Reviews(verb) => reviews::run(verb, context).await,
-            Self::Data(verb) => data::run(verb, context).await,
-            Self::Hot(verb) => hot::run(verb, context).await,
-            Self::Warm(verb) => warm::run(verb, context).await,
-            Self::Cold(verb) => cold::run(verb, context).await,
-            Self::Compliance(verb) => compliance::run(verb, context).await,
-            Self::Notify(verb) => notify::run(verb, context).await,
-            Self::Slo(args) => slo::run(args, context).await,
-            Self::Whoami => whoami::run(context).await,
-        }
+/// Runs a command that contacts the cluster.
+async fn run_connected(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<'_>) -> Exit {
+    let args = verb.client_args().cloned().unwrap_or_default();
+    if args.output == Format::Table {
+        screen.set_client_options(args.explicit_options());
     }
+    let client = match connect(&args) {
+        Ok(client) => client,
+        Err(failure) => return report_result(Err(failure), &mut screen),
+    };
+    screen.track_committed(client.changed());
+    let ca = resolve(&args).ok().and_then(|resolved| resolved.ca);
+    let context = &mut Context { client, screen, format: args.output, ca };
+    let result = match verb {
+        Verb::Status { args, .. } => replication::status::run(args, context).await,
+        Verb::Replication(family) => replication::run(family.verb, host, context).await,
+        Verb::Audit(family) => audit::run(family.verb, context).await,
+        Verb::Cluster(family) => cluster::run(family.verb, host, context).await,
+        Verb::Region(family) => region::run(family.verb, context).await,
+        Verb::Config(family) => config::run(family.verb, host, context).await,
+        Verb::Reconcile(family) => reconcile::run(family.verb, context).await,
+        Verb::Reviews(family) => reviews::run(family.verb, context).await,
+        Verb::Data(family) => data::run(family.verb, context).await,
+        Verb::Hot(family) => hot::run(family.verb, context).await,
+        Verb::Warm(family) => warm::run(family.verb, context).await,
+        Verb::Cold(family) => cold::run(family.verb, context).await,
+        Verb::Compliance(family) => compliance::run(family.verb, context).await,
+        Verb::Notify(family) => notify::run(family.verb, context).await,
+        Verb::Slo(args) => slo::run(args, context).await,
+        Verb::Whoami(_) => whoami::run(context).await,
+        Verb::Doctor(_) | Verb::Context(_) | Verb::Completions(_) => {
+            unreachable!("run by `dispatch`")
+        }
+    };
+    report_result(result, &mut context.screen)
 }
 
 fn report_result(result: CommandResult, screen: &mut Screen) -> Exit {

@@ -58,6 +58,32 @@ pub enum Verb {
     Completions(completions::Completions),
 }
 
+impl Verb {
+    /// Returns the connection and output options, if the command has them.
+    pub(crate) fn client_args(&self) -> Option<&ClientArgs> {
+        Some(match self {
+            Self::Status { client, .. } | Self::Whoami(client) => client,
+            Self::Doctor(it) => &it.client,
+            Self::Replication(it) => &it.client,
+            Self::Region(it) => &it.client,
+            Self::Cluster(it) => &it.client,
+            Self::Config(it) => &it.client,
+            Self::Hot(it) => &it.client,
+            Self::Warm(it) => &it.client,
+            Self::Cold(it) => &it.client,
+            Self::Data(it) => &it.client,
+            Self::Reconcile(it) => &it.client,
+            Self::Reviews(it) => &it.client,
+            Self::Audit(it) => &it.client,
+            Self::Compliance(it) => &it.client,
+            Self::Notify(it) => &it.client,
+            Self::Slo(it) => &it.client,
+            Self::Context(it) => &it.client,
+            Self::Completions(_) => return None,
+        })
+    }
+}
+
 /// A family of verbs and the settings they share.
 #[derive(Clone, Debug, Args)]
 pub struct Family<V: Subcommand> {

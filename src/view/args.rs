@@ -7,6 +7,8 @@ use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::clock::{Clock, SystemClock};
+use cryptorun_platform::settings::{parse_duration, parse_past_time};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -153,8 +155,8 @@ impl Args for ScopeArgs {
 impl FromArgMatches for ScopeArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let TypedScope { tier, group } = TypedScope::from_arg_matches(matches)?;
-        let group = tier.merge_group(group.as_deref()).map_err(|why| {
-            clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, why + "\n")
+        let group = tier.merge_group(group.as_deref()).map_err(|conflict| {
+            clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, format!("{conflict}\n"))
         })?;
         Ok(Self { tier: tier.tier, group: group.unwrap_or_else(|| "global".to_owned()) })
     }
@@ -174,25 +176,24 @@ pub struct TierOrScope {
 
 impl TierOrScope {
     /// Returns the group from this value or from `--group`. Fails if the two conflict.
-    fn merge_group(&self, group: Option<&str>) -> Result<Option<String>, String> {
+    fn merge_group(&self, group: Option<&str>) -> Result<Option<String>, Failure> {
         match (&self.group, group) {
-            (Some(own), Some(other)) if !own.eq_ignore_ascii_case(other) => {
-                Err(format!("--tier {}/{own} and --group {other} name two groups", self.tier))
-            }
+            (Some(own), Some(other)) if !own.eq_ignore_ascii_case(other) => Err(Failure::usage(
+                format!("--tier {}/{own} and --group {other} name two groups", self.tier),
+            )),
             (own, other) => Ok(own.clone().or_else(|| other.map(str::to_owned))),
         }
     }
 }
 
 impl FromStr for TierOrScope {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text.contains('/') {
-            true => text
-                .parse()
-                .map(|ScopeId { tier, group }| Self { tier, group: Some(group.to_string()) }),
-            false => text.parse().map(|tier| Self { tier, group: None }),
+    type Err = Failure;
+    fn from_str(text: &str) -> Result<Self, Failure> {
+        if !text.contains('/') {
+            return Ok(Self { tier: text.parse().map_err(Failure::usage)?, group: None });
         }
+        let ScopeId { tier, group } = text.parse().map_err(Failure::usage)?;
+        Ok(Self { tier, group: Some(group.to_string()) })
     }
 }
 
@@ -240,14 +241,16 @@ impl ScopeFilter {
 }
 
 /// Parses a group of the warm tier, given as `global` or as `warm/global`.
-pub fn warm_group(text: &str) -> Result<String, String> {
+pub fn warm_group(text: &str) -> Result<String, Failure> {
     let TierOrScope { tier, group } = match text.contains('/') {
         true => text.parse()?,
         false => TierOrScope { tier: Tier::Warm, group: Some(text.to_owned()) },
     };
     match tier {
         Tier::Warm => Ok(group.unwrap_or_default()),
-        other => Err(format!("'{text}' is in tier {other}, but this command reads the warm tier")),
+        other => Err(Failure::usage(format!(
+            "'{text}' is in tier {other}, but this command reads the warm tier"
+        ))),
     }
 }
 
@@ -293,13 +296,15 @@ pub enum ProposalId {
 }
 
 impl FromStr for ProposalId {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = Failure;
+    fn from_str(text: &str) -> Result<Self, Failure> {
         if let Ok(id) = text.parse() {
             return Ok(Self::Rule(id));
         }
         text.parse().map(Self::Promotion).map_err(|_| {
-            format!("'{text}' is neither a promotion like P-7 nor a rule change like R-7")
+            Failure::usage(format!(
+                "'{text}' is neither a promotion like P-7 nor a rule change like R-7"
+            ))
         })
     }
 }
@@ -312,18 +317,20 @@ pub struct TimeWindow {
 }
 
 impl FromStr for TimeWindow {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = Failure;
+    fn from_str(text: &str) -> Result<Self, Failure> {
         let (start, end) = text.split_once('/').ok_or_else(|| {
-            format!(
+            Failure::usage(format!(
                 "'{text}' is not a window like 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z: two \
                  times with a slash between them"
-            )
+            ))
         })?;
         let (start, end) = (past_time(start)?, past_time(end)?);
         match start < end {
             true => Ok(Self { start, end }),
-            false => Err(format!("the window ends at {end}, which is not after {start}")),
+            false => {
+                Err(Failure::usage(format!("the window ends at {end}, which is not after {start}")))
+            }
         }
     }
 }
@@ -335,29 +342,30 @@ impl std::fmt::Display for TimeWindow {
 }
 
 /// Parses a duration such as `90s` or `10m`.
-pub fn span(text: &str) -> Result<Duration, String> {
-    cryptorun_platform::settings::parse_duration(text).map_err(|e| e.to_string())
+pub fn span(text: &str) -> Result<Duration, Failure> {
+    parse_duration(text).map_err(Failure::usage)
 }
 
 /// Parses a time, a date, or a duration before now.
-pub fn past_time(text: &str) -> Result<WallTime, String> {
-    use cryptorun_platform::clock::{Clock, SystemClock};
-    cryptorun_platform::settings::parse_past_time(text, SystemClock.wall())
+pub fn past_time(text: &str) -> Result<WallTime, Failure> {
+    parse_past_time(text, SystemClock.wall()).map_err(Failure::usage)
 }
 
-fn request_key(text: &str) -> Result<String, String> {
+fn request_key(text: &str) -> Result<String, Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     match !text.is_empty() && text.len() <= 64 && text.chars().all(plain) {
         true => Ok(text.to_owned()),
-        false => Err("a key is 1 to 64 letters, digits, '-' or '_'".to_owned()),
+        false => Err(Failure::usage("a key is 1 to 64 letters, digits, '-' or '_'")),
     }
 }
 
 /// Checks the syntax of a region name or alias. The server resolves it.
-pub fn region(text: &str) -> Result<RegionName, String> {
+pub fn region(text: &str) -> Result<RegionName, Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     match !text.is_empty() && text.len() <= 64 && text.chars().all(plain) {
         true => Ok(RegionName::from(text)),
-        false => Err(format!("'{text}' is not a region's name like us-east-1 or us-east")),
+        false => Err(Failure::usage(format!(
+            "'{text}' is not a region's name like us-east-1 or us-east"
+        ))),
     }
 }

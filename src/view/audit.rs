@@ -2,11 +2,9 @@
 //!
 //! Invariant: a search covers every retained entry in its range, or reports the unavailable ones as gaps.
 
-use crate::client::Client;
-use crate::client::query;
+use crate::client::{Client, query};
 use crate::failure::Failure;
-use cryptorun_core::model::audit::verify;
-use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
+use cryptorun_core::model::audit::{AuditEntry, AuditFilter, verify};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::AuditPage;
@@ -103,18 +101,16 @@ async fn first_after_gap(next: u64, client: &Client) -> Result<Option<u64>, Fail
 }
 
 fn filter_query(filter: &AuditFilter) -> String {
-    let mut text = String::new();
-    let mut add = |name: &str, value: Option<String>| {
-        if let Some(value) = value {
-            text.push_str(&format!("&{name}={}", query(&value)));
-        }
-    };
-    add("by", filter.by.as_ref().map(ToString::to_string));
-    add("about", filter.about.clone());
-    add("search", filter.search.clone());
-    add("since", filter.since.map(|time| time.to_string()));
-    add("until", filter.until.map(|time| time.to_string()));
-    text
+    let parameters = [
+        ("by", filter.by.as_ref().map(ToString::to_string)),
+        ("about", filter.about.clone()),
+        ("search", filter.search.clone()),
+        ("since", filter.since.map(|time| time.to_string())),
+        ("until", filter.until.map(|time| time.to_string())),
+    ];
+    let encode =
+        |(name, value): (&str, Option<String>)| Some(format!("&{name}={}", query(&value?)));
+    parameters.into_iter().filter_map(encode).collect()
 }
 
 /// Downloads the entries after `at` up to `end`, and returns the first one that does not verify.

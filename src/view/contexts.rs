@@ -4,8 +4,7 @@
 //! bundle takes effect at once.
 
 use crate::args::ClientArgs;
-use crate::failure::Failure;
-use crate::failure::settings_failure;
+use crate::failure::{Failure, settings_failure};
 use cryptorun_platform::disk::private;
 use cryptorun_platform::settings::Reader;
 use serde::Serialize;
@@ -159,8 +158,5 @@ fn prepare(name: &str) -> Result<PathBuf, Failure> {
 }
 
 pub fn cannot_write(path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
-    move |error| Failure::Check {
-        message: format!("cannot update {}: {error}", path.display()),
-        hint: None,
-    }
+    move |error| Failure::check(format!("cannot update {}: {error}", path.display()))
 }

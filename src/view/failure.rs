@@ -57,6 +57,16 @@ impl Failure {
         Self::Usage { message: message.to_string(), hint: Some(hint.to_string()) }
     }
 
+    /// Creates the error of a failed check.
+    pub fn check(message: impl fmt::Display) -> Self {
+        Self::Check { message: message.to_string(), hint: None }
+    }
+
+    /// Creates the error of a failed check, with a hint on what to do next.
+    pub fn check_hint(message: impl fmt::Display, hint: impl fmt::Display) -> Self {
+        Self::Check { message: message.to_string(), hint: Some(hint.to_string()) }
+    }
+
     pub fn exit(&self) -> Exit {
         match self {
             Self::Usage { .. } => Exit::Usage,
@@ -160,7 +170,7 @@ impl From<LeaseError> for Failure {
                     "to learn whether your region is its primary: cryptorun lease agent {scope}"
                 ),
             ),
-            LeaseError::TokenOverflow(_) => Self::Check { message: error.to_string(), hint: None },
+            LeaseError::TokenOverflow(_) => Self::check(error),
         }
     }
 }

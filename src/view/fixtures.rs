@@ -4,33 +4,28 @@ use cryptorun_core::machine::diagnose::{Class, Diagnosis};
 use cryptorun_core::model::change::Change;
 use cryptorun_core::model::command::Extended;
 use cryptorun_core::model::config::{ClusterConfig, Limits};
-use cryptorun_core::model::decision::{Choice, Decision, Verdict};
-use cryptorun_core::model::decision::{Predicate, PredicateName};
+use cryptorun_core::model::decision::{Choice, Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::notify::Notify;
 use cryptorun_core::model::plan::{Plan, Step};
 use cryptorun_core::model::promotion::{
-    Approval, BoundFacts, Measured, Promotion, State, StepRecord, StepState,
+    Approval, BoundFacts, Kind, Measured, Promotion, PromotionId, State, StepRecord, StepState,
 };
-use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::report::Fork;
-use cryptorun_core::model::scope::Phase;
-use cryptorun_core::model::scope::{Mode, PartitionWrites, Role, ScopeId, ScopePolicy, Tier};
-use cryptorun_core::model::session::SessionKey;
-use cryptorun_core::model::session::WorkerAddresses;
+use cryptorun_core::model::scope::{
+    Mode, PartitionWrites, Phase, Role, ScopeId, ScopePolicy, Tier,
+};
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::{LogTime, Profile, Stamp, Timing};
-use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
 use cryptorun_core::types::token::Token;
-use cryptorun_core::wire::SessionStatus;
-use cryptorun_core::wire::Status;
 use cryptorun_core::wire::{
     Candidate, Consistency, DryRun, Explanation, ForkStatus, Problem, PromotionStatus, ReadAt,
-    ScopeStatus, SinkStatus,
+    ScopeStatus, SessionStatus, SinkStatus, Status,
 };
 use std::collections::BTreeMap;
 
@@ -99,6 +94,10 @@ pub fn sink(role: Role, age: u64, level: Level) -> SinkStatus {
 
 pub fn scope(id: ScopeId, holder: &str, regions: &[&str]) -> ScopeStatus {
     let role = |name: &str| if name == holder { Role::Primary } else { Role::Replica };
+    let copy = |name: &&str| (region(name), sink(role(name), 8, Level::Ok));
+    let proof_age = Some(Millis(900));
+    let candidate =
+        |name: &&str| Candidate { region: region(name), ready: true, why: None, proof_age };
     ScopeStatus {
         job: false,
         scope: id,
@@ -109,20 +108,8 @@ pub fn scope(id: ScopeId, holder: &str, regions: &[&str]) -> ScopeStatus {
         token: Token { incarnation: 0, epoch: 3 },
         lease: Some(Millis(8_100)),
         pause: None,
-        regions: regions
-            .iter()
-            .map(|name| (region(name), sink(role(name), 8, Level::Ok)))
-            .collect(),
-        next: regions
-            .iter()
-            .filter(|name| **name != holder)
-            .map(|name| Candidate {
-                region: region(name),
-                ready: true,
-                why: None,
-                proof_age: Some(Millis(900)),
-            })
-            .collect(),
+        regions: regions.iter().map(copy).collect(),
+        next: regions.iter().filter(|name| **name != holder).map(candidate).collect(),
         moving: None,
         unsealed: Vec::new(),
         forks: Vec::new(),
@@ -294,6 +281,13 @@ pub fn explanation() -> Explanation {
 pub fn promotion() -> Promotion {
     let plan = plan(Kind::Switchover);
     let approval = Approval { at: at(0), reason: None, certificate: None };
+    let pending = |step| StepRecord {
+        step,
+        attempt: 0,
+        state: StepState::Pending,
+        started: None,
+        ended: None,
+    };
     Promotion {
         id: PromotionId(3),
         kind: Kind::Switchover,
@@ -314,17 +308,7 @@ pub fn promotion() -> Promotion {
             verdicts: BTreeMap::from([(PredicateName::Primary, Verdict::Yes)]),
             loss_ceiling: Loss::none(),
         },
-        steps: plan
-            .steps
-            .iter()
-            .map(|step| StepRecord {
-                step: *step,
-                attempt: 0,
-                state: StepState::Pending,
-                started: None,
-                ended: None,
-            })
-            .collect(),
+        steps: plan.steps.iter().copied().map(pending).collect(),
         plan,
         evidence: Hash::of(b"evidence"),
         people_needed: 2,

@@ -7,8 +7,7 @@ use crate::render::table::{Cell, Tone};
 use crate::render::text::{NONE, list};
 use crate::workers::{RegionResponses, query_members};
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::model::slo::Level;
-use cryptorun_core::model::slo::{Objective, SloUnit, share};
+use cryptorun_core::model::slo::{Level, Objective, SloUnit, share};
 use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
@@ -182,10 +181,8 @@ fn worst_gap_share(seen: &Observations) -> WorstValue {
         };
         // Exclude lost trades: they have their own alert, and no action could restore this objective.
         let missing = count(&it.missing).saturating_sub(count(&it.lost));
-        (
-            share(missing, it.trades.saturating_add(missing)),
-            format!("{} in {}", it.symbol, it.region),
-        )
+        let location = format!("{} in {}", it.symbol, it.region);
+        (share(missing, it.trades.saturating_add(missing)), location)
     };
     seen.streams.iter().map(of).max()
 }
@@ -193,10 +190,8 @@ fn worst_gap_share(seen: &Observations) -> WorstValue {
 /// Returns the largest share of missing or recently damaged files in a table.
 fn worst_damage_share(seen: &Observations) -> WorstValue {
     let of = |it: &ColdTable| {
-        (
-            share(it.missing.max(it.damaged), it.files),
-            format!("{} {} in {}", it.scope, it.table, it.region),
-        )
+        let location = format!("{} {} in {}", it.scope, it.table, it.region);
+        (share(it.missing.max(it.damaged), it.files), location)
     };
     seen.tables.iter().map(of).max()
 }
@@ -276,17 +271,15 @@ mod tests {
     use crate::fixtures;
     use cryptorun_core::model::scope::ScopeId;
 
+    fn observations() -> Observations {
+        let (regions, streams, tables, caches, samples, unavailable) = Default::default();
+        let status = fixtures::status();
+        Observations { status, regions, streams, tables, caches, samples, unavailable }
+    }
+
     #[test]
     fn lag_is_not_ok_while_a_copy_is_unreported() {
-        let mut seen = Observations {
-            status: fixtures::status(),
-            regions: vec![],
-            streams: vec![],
-            tables: vec![],
-            caches: vec![],
-            samples: vec![],
-            unavailable: vec![],
-        };
+        let mut seen = observations();
         assert_eq!(evaluate(Objective::WarmLag, &seen).level, Some(Level::Ok));
 
         let warm = seen.status.scopes.iter_mut().find(|it| it.scope.tier == Tier::Warm).unwrap();
@@ -307,16 +300,7 @@ mod tests {
                 hits: *hits,
             };
             let caches = reads.iter().map(cache).collect();
-            let (status, regions) = (fixtures::status(), Vec::new());
-            let seen = Observations {
-                status,
-                regions,
-                streams: vec![],
-                tables: vec![],
-                caches,
-                samples: vec![],
-                unavailable: vec![],
-            };
+            let seen = Observations { caches, ..observations() };
             let slo = evaluate(Objective::CacheHits, &seen);
             (slo.now_ppm, slo.level)
         };

@@ -14,6 +14,9 @@ use std::time::Duration;
 /// How long a lookup waits for a quorum before it falls back to a stale read.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The hint for errors about missing or unresponsive workers.
+pub const STATUS_HINT: &str = "see: cryptorun replication status";
+
 /// Clients of the workers that together keep all of a region's scopes.
 pub struct Workers {
     pub region: RegionName,
@@ -98,8 +101,7 @@ pub async fn workers(
     if sessions.is_empty() {
         let of = region.map(|region| format!(" of {region}")).unwrap_or_default();
         let message = format!("no worker{of} has a session");
-        let hint = Some("see: cryptorun replication status".to_owned());
-        return Err(Failure::Check { message, hint });
+        return Err(Failure::check_hint(message, STATUS_HINT));
     }
     Ok(by_region(&sessions, client))
 }
@@ -129,7 +131,7 @@ impl<T> RegionResponses<T> {
             return Ok(());
         }
         let message = format!("nothing is known about the data in {}", silent.join(", "));
-        Err(Failure::Check { message, hint: Some("see: cryptorun replication status".to_owned()) })
+        Err(Failure::check_hint(message, STATUS_HINT))
     }
 }
 
@@ -149,20 +151,16 @@ pub async fn query_members<T: DeserializeOwned>(
     };
     let asked: Vec<_> = reached.iter().map(|workers| workers.get(path)).collect();
     for (workers, answer) in reached.iter().zip(join_all(asked).await) {
-        match answer {
-            Ok(rows) => answers.rows.extend(rows),
-            Err(Failure::Refused(problem)) if problem.status == 403 => {
-                return Err(Failure::Refused(problem));
+        let cause = match answer {
+            Ok(rows) => {
+                answers.rows.extend(rows);
+                continue;
             }
-            Err(Failure::Refused(problem)) => {
-                drop(answers.unavailable.insert(workers.region.clone(), problem.detail))
-            }
-            Err(_) => drop(
-                answers
-                    .unavailable
-                    .insert(workers.region.clone(), "its worker does not answer".to_owned()),
-            ),
-        }
+            Err(Failure::Refused(problem)) if problem.status != 403 => problem.detail,
+            Err(forbidden @ Failure::Refused(_)) => return Err(forbidden),
+            Err(_) => "its worker does not answer".to_owned(),
+        };
+        answers.unavailable.insert(workers.region.clone(), cause);
     }
     Ok(answers)
 }
@@ -222,11 +220,7 @@ mod tests {
             ..one.clone()
         };
         let asked = |all: &[SessionStatus]| -> Vec<u64> {
-            covering_sessions(all)
-                .into_values()
-                .flatten()
-                .map(|session| session.renewed.0)
-                .collect()
+            covering_sessions(all).into_values().flatten().map(|it| it.renewed.0).collect()
         };
         let (majors, alts) = ("warm/majors", "warm/alts");
         let share = [of(7, &["hot/us-east-1", majors]), of(3, &["hot/us-east-1", alts])];

@@ -14,9 +14,8 @@ pub use report::{PhaseDuration, PromotionAudit};
 pub use verify::FileVerdict;
 pub use who::ActorHistory;
 
-use crate::CommandResult;
-use crate::invocation::Context;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Context};
 use clap::Subcommand;
 use cryptorun_view::args::{ClientArgs, Format};
 use cryptorun_view::audit::AuditGap;

@@ -15,8 +15,7 @@ mod status;
 mod transfer_leader;
 mod upgrade;
 
-use crate::CommandResult;
-use crate::invocation::{Context, Host};
+use crate::{CommandResult, Context, Host};
 use clap::Subcommand;
 
 /// The subcommands.

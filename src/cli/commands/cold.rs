@@ -5,17 +5,15 @@ mod import;
 mod imports;
 mod rollback;
 
-use crate::CommandResult;
 use crate::commands::copies::{ProbedRegions, each_region};
-use crate::invocation::Context;
+use crate::commands::warm::find_worker;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::{Args, Subcommand};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{ColdTable, LostFile};
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::{format_time, list, or_none};
 use cryptorun_view::workers::RegionResponses;
@@ -104,8 +102,7 @@ async fn mark_lost(args: MarkLost, context: &mut Context) -> CommandResult {
         context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Done);
     }
-    let (worker, scope) =
-        crate::commands::warm::find_worker(&scope(&args.group), None, context).await?;
+    let (worker, scope) = find_worker(&scope(&args.group), None, context).await?;
     let (worker, scope) = (context.client.at(&worker), query(&scope.to_string()));
     let mut lost: Vec<LostFile> = Vec::new();
     for file in &args.files {
@@ -113,17 +110,14 @@ async fn mark_lost(args: MarkLost, context: &mut Context) -> CommandResult {
         lost.push(worker.ask(&path, &()).await?);
     }
     context.show(&lost, |lost, screen| {
-        let mut table = Table::default();
-        for title in ["TABLE", "FILE", "ROWS", "FROM", "TO"] {
-            table = table.column(title);
-        }
+        let mut table = Table::new(&["TABLE", "FILE", "ROWS", "FROM", "TO"]);
         for it in lost {
-            table.row(vec![
-                format!("{} {}", it.scope, it.table).into(),
-                (&it.file).into(),
-                it.rows.into(),
-                format_time(it.first).into(),
-                format_time(it.last).into(),
+            table.row(&[
+                &format!("{} {}", it.scope, it.table),
+                &it.file,
+                &it.rows,
+                &format_time(it.first),
+                &format_time(it.last),
             ]);
         }
         table.draw(&screen.terminal) + "the next table version omits them\n"
@@ -227,13 +221,10 @@ fn diverged_tables(tables: &[ColdTable]) -> Vec<String> {
 }
 
 fn draw(tables: &[ColdTable], differ: &[String]) -> Table {
-    let mut table = Table::default();
-    for title in [
+    let mut table = Table::new(&[
         "REGION", "TABLE", "VERSION", "UP TO", "FILES", "ROWS", "BYTES", "HEAD", "FETCHED",
         "MISSING",
-    ] {
-        table = table.column(title);
-    }
+    ]);
     for it in tables {
         let name = format!("{} {}", it.scope, it.table);
         let last = it.versions.checked_sub(1); // `None` if the table has no version yet.
@@ -256,17 +247,17 @@ fn draw(tables: &[ColdTable], differ: &[String]) -> Table {
             true => Cell::toned(format!("{} DIFFERS", it.head.short()), Tone::Bad),
             false => it.head.short().into(),
         };
-        table.row(vec![
-            it.region.to_string().into(),
-            name.into(),
-            or_none(last).into(),
-            or_none(last.map(|_| format_time(it.at))).into(),
-            it.files.into(),
-            it.rows.into(),
-            it.bytes.into(),
-            head,
-            it.fetched.into(),
-            Cell::toned(missing, tone),
+        table.row(&[
+            &it.region,
+            &name,
+            &or_none(last),
+            &or_none(last.map(|_| format_time(it.at))),
+            &it.files,
+            &it.rows,
+            &it.bytes,
+            &head,
+            &it.fetched,
+            &Cell::toned(missing, tone),
         ]);
     }
     table

@@ -1,11 +1,10 @@
 //! `completions`: prints a shell completion script.
 
-use crate::CommandResult;
 use crate::invocation::Host;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Exit};
 use clap::Args;
 use clap_complete::Shell;
-use cryptorun_view::exit::Exit;
 
 #[derive(Clone, Debug, Args)]
 pub struct Completions {

@@ -1,12 +1,10 @@
 //! `cryptorun compliance`: checks data residency for auditors.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Subcommand;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{ScopeStatus, SessionStatus, Status};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::or_none;
 use serde::Serialize;
@@ -40,21 +38,12 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
         if copies.is_empty() {
             return "no scope has a residency\n".to_owned();
         }
-        let mut table = Table::default();
-        for title in ["SCOPE", "MAY BE IN", "IS IN", "WORKER", ""] {
-            table = table.column(title);
-        }
+        let mut table = Table::new(&["SCOPE", "MAY BE IN", "IS IN", "WORKER", ""]);
         for copy in copies {
-            table.row(vec![
-                copy.scope.to_string().into(),
-                copy.residency.to_string().into(),
-                copy.region.to_string().into(),
-                or_none(copy.worker.as_ref()).into(),
-                match copy.allowed {
-                    true => "ok".into(),
-                    false => Cell::toned("NOT ALLOWED".to_owned(), Tone::Bad),
-                },
-            ]);
+            let verdict =
+                if copy.allowed { "ok".into() } else { Cell::toned("NOT ALLOWED", Tone::Bad) };
+            let worker = or_none(copy.worker.as_ref());
+            table.row(&[&copy.scope, &copy.residency, &copy.region, &worker, &verdict]);
         }
         table.draw(&screen.terminal)
     })?;

@@ -8,16 +8,12 @@ mod history;
 mod revert;
 mod show;
 
-use crate::CommandResult;
 use crate::commands::replication::rules;
-use crate::invocation::{Context, Host};
+use crate::{CommandResult, Context, Exit, Failure, Host};
 use clap::Subcommand;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::failure::settings_failure;
 use std::path::Path;
 
@@ -104,10 +100,5 @@ async fn request_edits(
     }
     let reason = context.optional_reason(reason);
     let request = RuleRequest { change: RuleAsked::Configuration { edits }, reason };
-    let accepted = context.client.change(Method::Post, "/v1/rules", &request).await?;
-    let (id, missing) = rules::id_and_missing_approvals(&accepted)?;
-    context.show(&accepted, |_, _| {
-        rules::requested_message(id, missing, "change the configuration")
-    })?;
-    Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
+    rules::request(request, "change the configuration", context).await
 }

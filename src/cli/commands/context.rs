@@ -1,15 +1,14 @@
 //! `cryptorun context`: adds, selects, lists and removes contexts.
 
-use crate::CommandResult;
 use crate::invocation::show;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Exit};
 use clap::Subcommand;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::contexts::{
     CURRENT, Profile, cannot_write, current, existing_context_path, folder, link, make_current,
     names, read, save,
 };
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -90,14 +89,10 @@ fn list(client: &ClientArgs, screen: &mut Screen) -> CommandResult {
         }
     }
     show(client.output, screen, &all, |all, screen| {
-        let mut table = Table::default().column("CURRENT").column("NAME").text_column("ENDPOINTS");
+        let mut table = Table::new(&["CURRENT", "NAME"]).text_column("ENDPOINTS");
         for ContextRow { current, profile } in all {
             let mark = if *current { "*" } else { "" };
-            table.row(vec![
-                mark.into(),
-                profile.name.clone().into(),
-                profile.endpoints.join(", ").into(),
-            ]);
+            table.row(&[&mark, &profile.name, &profile.endpoints.join(", ")]);
         }
         table.draw(&screen.terminal)
     })?;

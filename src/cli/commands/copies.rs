@@ -3,14 +3,13 @@
 //! A frozen worker accepts connections and keeps its session for a while, so each worker is probed before it is read.
 //! A region that the user names is never replaced by another.
 
-use crate::invocation::Context;
+use crate::{Context, Failure};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::SessionStatus;
 use cryptorun_view::client::Client;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::workers::{
-    Workers, lookup, regions_without_worker, resolve_region, resolve_scope, workers,
+    STATUS_HINT, Workers, lookup, regions_without_worker, resolve_region, resolve_scope, workers,
 };
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -50,10 +49,8 @@ pub(crate) async fn connect_to_scope(
     sessions.sort_by_key(|it| (!holds(it), it.scopes.is_empty(), it.renewed));
     let Some(preferred) = sessions.first() else {
         let place = region.map(|region| format!(" in {region}")).unwrap_or_default();
-        return Err(Failure::Check {
-            message: format!("no worker{place} with a session serves {scope}"),
-            hint: Some("see: cryptorun replication status".to_owned()),
-        });
+        let message = format!("no worker{place} with a session serves {scope}");
+        return Err(Failure::check_hint(message, STATUS_HINT));
     };
     let client = |it: &SessionStatus| context.client.at(&it.addresses.api);
     let mut clients: Vec<Vec<Client>> = sessions.iter().map(|it| vec![client(it)]).collect();
@@ -154,6 +151,6 @@ async fn first_responding(candidates: impl Iterator<Item = &[Client]>) -> Result
         Err(Failure::Unreachable { tried, .. }) => tried,
         _ => Vec::new(),
     });
-    let hint = Some("see: cryptorun replication status".to_owned());
+    let hint = Some(STATUS_HINT.to_owned());
     Err(Failure::Unreachable { tried: tried.collect(), hint })
 }

@@ -4,8 +4,7 @@ mod checks;
 mod conflicts;
 mod coverage;
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context};
 use clap::{Args, Subcommand};
 use cryptorun_core::types::region::RegionName;
 

@@ -4,12 +4,11 @@ mod cluster;
 
 use crate::invocation::{Context, Host, show};
 use crate::output::screen::Screen;
-use crate::{CommandResult, Connect};
+use crate::{CommandResult, Connect, Exit};
 use clap::Args;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::contexts;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Tone, colourize};
 use cryptorun_view::terminal::TerminalInfo;
 use serde::Serialize;

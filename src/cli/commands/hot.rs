@@ -7,8 +7,7 @@ mod quotes;
 mod reconcile;
 mod tail;
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context};
 use clap::Subcommand;
 
 /// The subcommands.

@@ -1,11 +1,9 @@
 //! `cryptorun notify`: lists notification drivers and deliveries, and sends test notifications.
 
-use crate::CommandResult;
-use crate::invocation::Context;
 use crate::output::notify as render;
+use crate::{CommandResult, Context, Exit};
 use clap::{Args, Subcommand};
 use cryptorun_core::wire::{DriverTried, NotifyStatus, NotifyTestRequest};
-use cryptorun_view::exit::Exit;
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -38,8 +36,5 @@ async fn test(args: Test, context: &mut Context) -> CommandResult {
     let body = NotifyTestRequest { driver: args.driver };
     let tried: Vec<DriverTried> = context.client.ask("/v1/notify/test", &body).await?;
     context.show(&tried, |tried, _| render::test_results(tried))?;
-    match tried.iter().any(|driver| driver.failed.is_some()) {
-        true => Ok(Exit::CheckFailed),
-        false => Ok(Exit::Done),
-    }
+    Ok(if tried.iter().any(|it| it.failed.is_some()) { Exit::CheckFailed } else { Exit::Done })
 }

@@ -1,16 +1,11 @@
 //! `cryptorun reconcile`: previews and merges forks, and reports the results.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::commands::warm::find_worker;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::{Args, Subcommand};
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::reconcile::{End, Reconciliation};
-use cryptorun_core::wire::{
-    Accepted, CandleRow, ReconcileRequest, ReconciledRow, ReconciliationPlan,
-};
+use cryptorun_core::wire::{CandleRow, ReconcileRequest, ReconciledRow, ReconciliationPlan};
 use cryptorun_view::args::ScopeArgs;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{format_time, list};
 use cryptorun_view::terminal::TerminalInfo;
@@ -65,7 +60,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
 
 /// Fetches the merge plan from the scope's holder.
 async fn fetch_plan(scope: &ScopeArgs, context: &Context) -> Result<ReconciliationPlan, Failure> {
-    let (worker, id) = crate::commands::warm::find_worker(&scope.id(), None, context).await?;
+    let (worker, id) = find_worker(&scope.id(), None, context).await?;
     let path =
         format!("/v1/warm/reconciliation?scope={}", cryptorun_view::client::query(&id.to_string()));
     context.client.at(&worker).get(&path).await
@@ -112,8 +107,7 @@ async fn apply(args: Apply, context: &mut Context) -> CommandResult {
     let reason = crate::commands::replication::require_reason(args.reason, "reconcile", context)?;
     let (tier, group) = (scope.tier, scope.group.clone());
     let request = ReconcileRequest { tier, group, forks: plan.digest, reason };
-    let accepted: Accepted =
-        context.client.change(Method::Post, "/v1/reconciliations", &request).await?;
+    let accepted = context.post("/v1/reconciliations", &request).await?;
     let begun = Instant::now();
     loop {
         let all: Vec<Reconciliation> = context.client.get("/v1/reconciliations").await?;
@@ -163,10 +157,8 @@ fn line(known: &Reconciliation) -> String {
 fn format_plan(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
     let mut text = String::new();
     if !plan.unheard.is_empty() {
-        text.push_str(&format!(
-            "NO RESPONSE from {}: their forks are not included\n",
-            list(&plan.unheard)
-        ));
+        let regions = list(&plan.unheard);
+        text.push_str(&format!("NO RESPONSE from {regions}: their forks are not included\n"));
     }
     if plan.forks.is_empty() {
         return text + "there are no forks\n";
@@ -186,24 +178,13 @@ fn format_plan(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
         );
     }
     if !plan.rows.is_empty() {
-        let mut table = Table::default();
-        for title in ["MINUTE", "SYMBOL", "", "TRADES", "LOW", "HIGH", "VOLUME"] {
-            table = table.column(title);
-        }
+        let mut table = Table::new(&["MINUTE", "SYMBOL", "", "TRADES", "LOW", "HIGH", "VOLUME"]);
         for ReconciledRow { leads, becomes, quarantined } in &plan.rows {
             let rows = leads.iter().map(|row| ("leads", row));
             let rows = rows.chain(becomes.iter().map(|row| ("becomes", row)));
             for (what, row) in rows.chain(quarantined.iter().map(|row| ("contradicts", row))) {
                 let CandleRow { open_time, symbol, trades, low, high, volume, .. } = row;
-                table.row(vec![
-                    format_time(*open_time).into(),
-                    symbol.into(),
-                    what.into(),
-                    (*trades).into(),
-                    low.into(),
-                    high.into(),
-                    volume.into(),
-                ]);
+                table.row(&[&format_time(*open_time), symbol, &what, trades, low, high, volume]);
             }
         }
         text.push_str(&table.draw(facts));

@@ -4,13 +4,11 @@ mod drain;
 mod failover;
 mod restore;
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Failure};
 use clap::Subcommand;
 use cryptorun_core::model::drain::{Move, Stage};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::DrainStatus;
-use cryptorun_view::failure::Failure;
 use std::time::Duration;
 
 /// The subcommands.

@@ -21,8 +21,7 @@ pub(crate) mod status;
 mod switchover;
 mod watch;
 
-use crate::CommandResult;
-use crate::invocation::{Context, Host};
+use crate::{CommandResult, Context, Failure, Host};
 use clap::Subcommand;
 
 /// The subcommands.
@@ -65,16 +64,6 @@ pub enum Verb {
     Forks(forks::Forks),
 }
 
-impl Verb {
-    /// Returns the arguments if this is a simulation that runs without a cluster.
-    pub(crate) fn offline(&self) -> Option<&simulate::Simulate> {
-        match self {
-            Self::Simulate(args) if args.is_offline() => Some(args),
-            _ => None,
-        }
-    }
-}
-
 pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Status(args) => status::run(args, context).await,
@@ -102,14 +91,9 @@ pub(crate) fn require_reason(
     given: Option<String>,
     what: &str,
     context: &mut Context,
-) -> Result<String, cryptorun_view::failure::Failure> {
-    given
-        .filter(|reason| !reason.trim().is_empty())
-        .or_else(|| context.screen.prompt(&format!("why {what}?")))
-        .ok_or_else(|| {
-            cryptorun_view::failure::Failure::usage_hint(
-                format!("{what} needs a reason"),
-                "give a reason with --reason \"…\"",
-            )
-        })
+) -> Result<String, Failure> {
+    let given = given.filter(|reason| !reason.trim().is_empty());
+    given.or_else(|| context.screen.prompt(&format!("why {what}?"))).ok_or_else(|| {
+        Failure::usage_hint(format!("{what} needs a reason"), "give a reason with --reason \"…\"")
+    })
 }

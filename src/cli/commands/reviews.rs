@@ -1,13 +1,9 @@
 //! `cryptorun reviews`: lists, claims and decides reviews of diverged writes that need a human decision.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::{Args, Subcommand};
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::record::Review;
-use cryptorun_core::wire::{Accepted, ReasonRequest};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
+use cryptorun_core::wire::ReasonRequest;
 use cryptorun_view::render::text::format_time;
 
 /// The subcommands.
@@ -80,7 +76,7 @@ fn format_review(review: &Review) -> String {
 async fn claim(args: Claim, context: &mut Context) -> CommandResult {
     let (id, request) = (args.id, ReasonRequest::default());
     let path = format!("/v1/reviews/{id}/claim");
-    let accepted: Accepted = context.client.change(Method::Post, &path, &request).await?;
+    let accepted = context.post(&path, &request).await?;
     context.show(&accepted, |_, _| format!("review {id} is yours\n"))?;
     Ok(Exit::Done)
 }
@@ -88,7 +84,7 @@ async fn claim(args: Claim, context: &mut Context) -> CommandResult {
 async fn decide(args: Decide, context: &mut Context) -> CommandResult {
     let (id, request) = (args.id, ReasonRequest { reason: Some(args.reason) });
     let path = format!("/v1/reviews/{id}/decide");
-    let accepted: Accepted = context.client.change(Method::Post, &path, &request).await?;
+    let accepted = context.post(&path, &request).await?;
     context.show(&accepted, |_, _| format!("review {id} is decided\n"))?;
     Ok(Exit::Done)
 }

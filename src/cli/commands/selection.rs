@@ -1,6 +1,7 @@
 //! The options that select data from a worker's read API.
 
-use crate::invocation::Context;
+use super::copies::connect_to_scope;
+use crate::{Context, Failure};
 use clap::Args;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -8,7 +9,6 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::client::{Client, query};
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::text::format_time;
 use std::str::FromStr;
 use std::time::Duration;
@@ -49,10 +49,7 @@ impl CopyArgs {
         let requested = ScopeId::new(tier, group);
         let (worker, scope) = match &self.worker {
             Some(worker) => (context.client.at(worker), requested),
-            None => {
-                crate::commands::copies::connect_to_scope(&requested, self.region.as_ref(), context)
-                    .await?
-            }
+            None => connect_to_scope(&requested, self.region.as_ref(), context).await?,
         };
         Ok((worker.within(READ_TIMEOUT), format!("group={}", query(&scope.group))))
     }

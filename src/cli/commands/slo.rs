@@ -1,11 +1,9 @@
 //! `cryptorun slo`: shows each service level objective, with its worst current value and where that was measured.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::model::slo::Level;
 use cryptorun_view::args::ClientArgs;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table};
 use cryptorun_view::render::text::NONE;
 use cryptorun_view::slo::{SloStatus, measure};
@@ -24,11 +22,10 @@ pub(crate) async fn run(args: Slo, context: &mut Context) -> CommandResult {
     let is_failing =
         objectives.iter().any(|it| it.level > Some(Level::Ok) || !it.unmeasured.is_empty());
     context.show(&objectives, |objectives, screen| {
-        let mut table = Table::default();
-        for title in ["TIER", "WHAT", "NOW", "LEVEL", "TARGET", "WARNING", "CRITICAL", "RECOVERY"] {
-            table = table.column(title);
-        }
-        objectives.iter().for_each(|it| table.row(row(it)));
+        let mut table = Table::new(&[
+            "TIER", "WHAT", "NOW", "LEVEL", "TARGET", "WARNING", "CRITICAL", "RECOVERY",
+        ]);
+        objectives.iter().for_each(|it| table.push(row(it)));
         table.draw(&screen.terminal)
     })?;
     Ok(if args.check && is_failing { Exit::CheckFailed } else { Exit::Done })

@@ -4,14 +4,12 @@ mod digest;
 mod get;
 mod scan;
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Failure};
 use clap::Subcommand;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::SessionStatus;
-use cryptorun_view::failure::Failure;
-use cryptorun_view::workers::{resolve_region, resolve_scope};
+use cryptorun_view::workers::{STATUS_HINT, resolve_region, resolve_scope};
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -32,14 +30,6 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     }
 }
 
-/// Resolves a scope as typed to its canonical name.
-pub(crate) async fn canonical_scope(
-    requested: &ScopeId,
-    context: &Context,
-) -> Result<ScopeId, Failure> {
-    resolve_scope(requested, &[], &context.client).await
-}
-
 /// Returns the address of the region's worker, or else of the holder, and the scope's canonical name. Reads that any
 /// copy can serve use [`crate::commands::copies`] instead.
 pub(crate) async fn find_worker(
@@ -55,12 +45,12 @@ pub(crate) async fn find_worker(
         None => s.holds.iter().any(|lease| lease.scope == scope),
     };
     let found = sessions.iter().filter(|s| !s.barred).filter(fits).min_by_key(|s| s.renewed);
-    let found = found.map(|s| s.addresses.api.clone()).ok_or_else(|| Failure::Check {
-        message: match &region {
-            Some(region) => format!("no worker in {region} with a session serves {scope}"),
-            None => format!("nobody holds {scope}"),
-        },
-        hint: Some("see: cryptorun replication status".into()),
-    })?;
-    Ok((found, scope))
+    match (found, &region) {
+        (Some(session), _) => Ok((session.addresses.api.clone(), scope)),
+        (None, Some(region)) => {
+            let message = format!("no worker in {region} with a session serves {scope}");
+            Err(Failure::check_hint(message, STATUS_HINT))
+        }
+        (None, None) => Err(Failure::check_hint(format!("nobody holds {scope}"), STATUS_HINT)),
+    }
 }

@@ -1,9 +1,7 @@
 //! `whoami`: shows the caller's identity, roles and pending approvals.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use cryptorun_core::wire::WhoAmI;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::text::list;
 
 pub async fn run(context: &mut Context) -> CommandResult {

@@ -30,11 +30,7 @@ fn entries<'e>(
     when: fn(WallTime) -> String,
     facts: &TerminalInfo,
 ) -> String {
-    let mut table = Table::default();
-    for title in ["SEQ", "AT", "WHO", "ACTION", "SUBJECT"] {
-        table = table.column(title);
-    }
-    table = table.text_column("DETAIL");
+    let mut table = Table::new(&["SEQ", "AT", "WHO", "ACTION", "SUBJECT"]).text_column("DETAIL");
     for entry in entries {
         let tone = if entry.action == "refused" { Tone::Warn } else { Tone::Plain };
         // Evidence is too long for a table cell; `audit report` prints it in full.
@@ -42,13 +38,13 @@ fn entries<'e>(
             true => format!("{} conditions", parse_conditions(&entry.detail).count()),
             false => entry.detail.clone(),
         };
-        table.row(vec![
-            entry.seq.into(),
-            when(entry.at.wall).into(),
-            entry.actor.to_string().into(),
-            Cell::toned(&entry.action, tone),
-            (&entry.subject).into(),
-            detail.into(),
+        table.row(&[
+            &entry.seq,
+            &when(entry.at.wall),
+            &entry.actor,
+            &Cell::toned(&entry.action, tone),
+            &entry.subject,
+            &detail,
         ]);
     }
     table.draw(facts)

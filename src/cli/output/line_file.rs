@@ -128,11 +128,16 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    #[test]
-    fn unfinished_file_is_removed() {
+    fn new_file() -> (tempfile::TempDir, PathBuf, LineFileWriter) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.jsonl");
-        let mut writer = LineFileWriter::create(&path).unwrap();
+        let writer = LineFileWriter::create(&path).unwrap();
+        (dir, path, writer)
+    }
+
+    #[test]
+    fn unfinished_file_is_removed() {
+        let (dir, _, mut writer) = new_file();
         writer.write_line(&"one").unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
         drop(writer);
@@ -141,32 +146,22 @@ mod tests {
 
     #[test]
     fn file_is_readable_only_by_its_owner() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("a.jsonl");
-        let writer = LineFileWriter::create(&path).unwrap();
+        let (dir, path, writer) = new_file();
         let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
-        assert_eq!(
-            mode(&dir.path().join("a.jsonl.part")),
-            0o600,
-            "private before any data is written"
-        );
+        let part = dir.path().join("a.jsonl.part");
+        assert_eq!(mode(&part), 0o600, "private before any data is written");
         writer.finish().unwrap();
         assert_eq!(mode(&path), 0o600);
     }
 
     #[test]
     fn concurrently_created_file_is_not_overwritten() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("a.jsonl");
-        let writer = LineFileWriter::create(&path).unwrap();
+        let (dir, path, writer) = new_file();
         std::fs::write(&path, "theirs").unwrap();
         assert!(writer.finish().is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "theirs");
         assert!(LineFileWriter::create(&path).is_err());
-        assert_eq!(
-            std::fs::read_dir(dir.path()).unwrap().count(),
-            1,
-            "only the other file remains"
-        );
+        let files = std::fs::read_dir(dir.path()).unwrap().count();
+        assert_eq!(files, 1, "only the other file remains");
     }
 }

@@ -11,8 +11,7 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
     if status.drivers.is_empty() {
         return "no notifications are sent: `notify` in cluster.yaml names no driver\n".to_owned();
     }
-    let mut drivers = Table::default().column("DRIVER").column("WAY").column("TO").column("WHEN");
-    drivers = drivers.text_column("LAST");
+    let mut drivers = Table::new(&["DRIVER", "WAY", "TO", "WHEN"]).text_column("LAST");
     for driver in &status.drivers {
         let after: Vec<String> = status
             .ladder
@@ -23,13 +22,8 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
                 _ => format!("after {}", level.after),
             })
             .collect();
-        drivers.row(vec![
-            driver.name.as_str().into(),
-            driver.way.as_str().into(),
-            driver.to.as_str().into(),
-            after.join(", ").into(),
-            driver.last.as_ref().map_or("–".into(), last_delivery_cell),
-        ]);
+        let last = driver.last.as_ref().map_or("–".into(), last_delivery_cell);
+        drivers.row(&[&driver.name, &driver.way, &driver.to, &after.join(", "), &last]);
     }
     let mut text = drivers.draw(facts);
     for call in &status.due {
@@ -40,16 +34,15 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
         ));
     }
     if !status.receipts.is_empty() {
-        let mut table = Table::default().column("WHEN").column("DRIVER").column("ABOUT");
-        table = table.column("NEWS").text_column("HOW");
+        let mut table = Table::new(&["WHEN", "DRIVER", "ABOUT", "NEWS"]).text_column("HOW");
         for receipt in &status.receipts {
             let notice = &receipt.call.notice;
-            table.row(vec![
-                format_time(receipt.at.wall).into(),
-                receipt.call.driver.as_str().into(),
-                notice.subject.as_str().into(),
-                notice.event.into(),
-                delivery_cell(receipt),
+            table.row(&[
+                &format_time(receipt.at.wall),
+                &receipt.call.driver.as_str(),
+                &notice.subject.as_str(),
+                &notice.event,
+                &delivery_cell(receipt),
             ]);
         }
         text.push('\n');

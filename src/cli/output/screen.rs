@@ -105,7 +105,8 @@ impl Screen {
 
     /// Writes a result; `text` ends with a newline or is empty.
     pub fn result(&mut self, text: &str) -> Result<(), Failure> {
-        let written = self.write(&self.insert_client_options(sanitize(text, self.terminal.colour)));
+        let shown = self.insert_client_options(sanitize(text, self.terminal.colour));
+        let written = self.bytes(shown.as_bytes());
         if !self.changed.load(Ordering::Relaxed) {
             return written;
         }
@@ -117,10 +118,6 @@ impl Screen {
         Ok(())
     }
 
-    fn write(&mut self, text: &str) -> Result<(), Failure> {
-        self.bytes(text.as_bytes())
-    }
-
     /// Writes raw bytes to stdout, without escaping.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.out.write_all(bytes)?;
@@ -129,11 +126,8 @@ impl Screen {
 
     /// Returns a CSV header, or nothing if the previous result had the same one.
     pub fn header_once(&mut self, header: String) -> String {
-        if std::mem::replace(&mut self.header, header.clone()) == header {
-            String::new()
-        } else {
-            header
-        }
+        let is_repeated = std::mem::replace(&mut self.header, header.clone()) == header;
+        if is_repeated { String::new() } else { header }
     }
 
     /// Writes one line of a result.
@@ -175,7 +169,7 @@ impl Screen {
     /// Clears the terminal, or prints an empty line if stdout is not a terminal.
     pub fn clear(&mut self) -> Result<(), Failure> {
         match self.terminal.stdout_terminal {
-            true => self.write("\x1b[H\x1b[2J"),
+            true => self.bytes(b"\x1b[H\x1b[2J"),
             false => self.line(""),
         }
     }

@@ -1,13 +1,13 @@
 //! Tests of listing, reporting, exporting and proving audit entries.
 
 use super::fixtures::{NOW, at, done, problem, promotion, promotion_status};
-use super::world::{CliOutput, MockCluster, run, run_on, run_with};
+use super::world::{CliOutput, MockCluster, run, run_offline, run_on, serve};
 use crate::commands::audit::file::ExportReader;
+use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router};
 use cryptorun_core::model::audit::sentence::{RequestSummary, format_approval};
 use cryptorun_core::model::audit::{AuditEntry, AuditFilter, AuditHead};
 use cryptorun_core::model::config::ClusterId;
@@ -16,7 +16,6 @@ use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::{Timing, WallTime};
 use cryptorun_core::wire::{AuditPage, ClusterStatus};
 use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::terminal::TerminalInfo;
 use insta::assert_snapshot;
 use std::collections::BTreeMap;
@@ -24,6 +23,13 @@ use std::path::Path;
 
 /// Entries that the mock node scans per response; small enough to force paging.
 const SCAN_LIMIT: u64 = 5;
+
+/// Returns an entry of the log index `index`, made `ms` milliseconds after [`NOW`], that is not in a chain yet.
+pub fn entry(index: u64, ms: u64, actor: &str, texts: [&str; 3]) -> AuditEntry {
+    let [action, subject, detail] = texts.map(str::to_owned);
+    let (at, actor) = (at(ms), actor.parse().unwrap());
+    AuditEntry { seq: 0, index, at, actor, via: None, action, subject, detail, hash: Hash::ZERO }
+}
 
 /// Returns an audit log with promotion P-3 from request to completion, among unrelated entries.
 fn sample_log() -> (Vec<AuditEntry>, AuditHead) {
@@ -48,17 +54,7 @@ fn sample_log() -> (Vec<AuditEntry>, AuditHead) {
         (9_900, "eve", "request", "P-31", "another"),
     ];
     let entries = lines.into_iter().map(|(ms, who, action, subject, detail)| {
-        head.append(AuditEntry {
-            seq: 0,
-            index: 10,
-            at: at(ms),
-            actor: who.parse().unwrap(),
-            via: None,
-            action: action.to_owned(),
-            subject: subject.to_owned(),
-            detail: detail.to_owned(),
-            hash: Hash::ZERO,
-        })
+        head.append(entry(10, ms, who, [action, subject, detail]))
     });
     (entries.collect(), head)
 }
@@ -80,12 +76,8 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> M
         let limit = number("limit").unwrap().min(SCAN_LIMIT) as usize;
         let some = entries.iter().filter(|e| e.seq >= from).take(limit).cloned();
         if filter.is_empty() {
-            return Json(AuditPage {
-                entries: some.collect(),
-                start: Position::START,
-                end,
-                through: None,
-            });
+            let entries = some.collect();
+            return Json(AuditPage { entries, start: Position::START, end, through: None });
         }
         let seen: Vec<AuditEntry> =
             (from..).zip(some).take_while(|(seq, e)| e.seq == *seq).map(|(_, e)| e).collect();
@@ -112,23 +104,16 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> M
         config_version: 1,
         state_hash: Hash::ZERO,
     };
-    MockCluster::of(
-        Router::new()
-            .route("/v1/audit", get(page))
-            .route("/v1/cluster", get(async move || Json(status)))
-            .route("/v1/promotions/{id}", get(record)),
-    )
+    MockCluster::with_routes([
+        ("/v1/audit", get(page)),
+        ("/v1/cluster", serve(status)),
+        ("/v1/promotions/{id}", get(record)),
+    ])
 }
 
 fn intact_cluster() -> MockCluster {
     let (entries, head) = sample_log();
     node(entries, head, None)
-}
-
-/// Runs a command line without a cluster or client settings.
-async fn run_offline(line: &str) -> CliOutput {
-    let no_cluster = |_: &_| Err(Failure::usage("this needs no cluster"));
-    run_with(&no_cluster, line, TerminalInfo::default(), "").await
 }
 
 /// Exports the sample log. Returns the temporary folder, the file's path and the command's output.

@@ -1,7 +1,7 @@
 //! Tests of the client against endpoints that redirect, are down, refuse, or lose the response.
 
 use super::fixtures::{problem, promotion, promotion_status, status};
-use super::world::{MockCluster, Node, run};
+use super::world::{MockCluster, Node, assert_contains, run, serve};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -17,7 +17,7 @@ const FAILOVER_COMMAND: &str = "cryptorun replication failover --tier warm --pro
                    --demote us-east --dry-run=false --reason test";
 
 fn status_router() -> Router {
-    Router::new().route("/v1/status", get(async || Json(status())))
+    Router::new().route("/v1/status", serve(status()))
 }
 
 fn problem_response(status: u16, kind: &str, detail: &str) -> Response {
@@ -105,7 +105,7 @@ async fn a_redirect_leads_to_the_leader() {
     };
     let follower = Router::new()
         .route("/v1/promotions", post(elsewhere))
-        .route("/v1/promotions/P-3", get(async || Json(promotion_status(promotion()))));
+        .route("/v1/promotions/P-3", serve(promotion_status(promotion())));
     let log = Log::default();
     let cluster = MockCluster::of(follower)
         .unlisted_node("l:9", Node::Up(promotion_router(log.clone(), opened_outcome())));
@@ -129,7 +129,7 @@ async fn redirect_loop_is_abandoned() {
     let cluster = MockCluster::of(to("b:1")).unlisted_node("b:1", Node::Up(to("a:1")));
     let ran = run(&cluster, "cryptorun replication status").await;
     assert_eq!(ran.exit, Exit::Unreachable);
-    assert!(ran.err.contains("redirected more than 3 times"), "{}", ran.err);
+    assert_contains(&ran.err, "redirected more than 3 times");
 }
 
 #[tokio::test(start_paused = true)]
@@ -139,7 +139,7 @@ async fn lost_response_is_recovered_by_idempotency_key() {
         .node("a:1", Node::LosesResponses(promotion_router(log.clone(), opened_outcome())));
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
-    assert!(ran.out.contains("P-3 waits for 1 more person"), "{}", ran.out);
+    assert_contains(&ran.out, "P-3 waits for 1 more person");
     assert_eq!(cluster.sent().iter().filter(|line| line.contains("POST")).count(), 1);
 }
 

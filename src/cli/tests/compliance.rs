@@ -2,17 +2,15 @@
 
 use super::fixtures;
 use super::rendering::sessions;
-use super::world::{MockCluster, run};
-use axum::routing::get;
-use axum::{Json, Router};
+use super::world::{MockCluster, run, serve};
 use cryptorun_core::wire::SessionStatus;
 use cryptorun_view::exit::Exit;
 
 fn cluster_with_sessions(sessions: Vec<SessionStatus>) -> MockCluster {
-    let router = Router::new()
-        .route("/v1/status", get(async || Json(fixtures::status())))
-        .route("/v1/sessions", get(async move || Json(sessions)));
-    MockCluster::of(router)
+    MockCluster::with_routes([
+        ("/v1/status", serve(fixtures::status())),
+        ("/v1/sessions", serve(sessions)),
+    ])
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! Tests of `config diff`, `config apply` and `config explain`.
 
 use super::fixtures;
-use super::world::{MockCluster, run};
-use axum::routing::{get, post};
+use super::world::{MockCluster, assert_contains, run, serve};
+use axum::routing::post;
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
@@ -16,7 +16,7 @@ use cryptorun_view::exit::Exit;
 fn cluster(change: impl FnOnce(&mut ClusterConfig)) -> (MockCluster, tempfile::TempDir, String) {
     let mut config = fixtures::config();
     change(&mut config);
-    let config = get(async move || Json(config));
+    let config = serve(config);
     let asked = post(async move |Json(request): Json<RuleRequest>| {
         let RuleAsked::Configuration { edits } = request.change else { panic!("{request:?}") };
         assert_eq!((edits.len(), request.reason.as_deref()), (1, Some("nights")));
@@ -50,7 +50,7 @@ async fn file_is_diffed_dry_run_and_submitted() {
     let ran =
         run(&other, &format!("cryptorun config apply {file} --execute --reason nights")).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
-    assert!(ran.out.contains("R-4 waits for 1 more person"), "{}", ran.out);
+    assert_contains(&ran.out, "R-4 waits for 1 more person");
 }
 
 #[tokio::test]
@@ -58,8 +58,8 @@ async fn change_of_fixed_setting_is_refused_with_a_hint() {
     let (moved, _folder, file) = cluster(|config| config.name = "other".to_owned());
     let ran = run(&moved, &format!("cryptorun config apply {file}")).await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.err.contains("cluster: the name is part of every certificate"), "{}", ran.err);
-    assert!(ran.err.contains("cryptorun config show"), "{}", ran.err);
+    assert_contains(&ran.err, "cluster: the name is part of every certificate");
+    assert_contains(&ran.err, "cryptorun config show");
 }
 
 #[tokio::test]
@@ -70,8 +70,8 @@ async fn explain_shows_timeline_or_lists_known_scopes() {
     let (cluster, _folder, _) = cluster(scoped);
     let ran = run(&cluster, "cryptorun config explain --tier warm").await;
     assert_eq!(ran.exit, Exit::Done);
-    assert!(ran.out.contains("its lease has expired"), "{}", ran.out);
+    assert_contains(&ran.out, "its lease has expired");
     let ran = run(&cluster, "cryptorun config explain --tier hot").await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.err.contains("no scope 'hot/global'; known: warm/global"), "{}", ran.err);
+    assert_contains(&ran.err, "no scope 'hot/global'; known: warm/global");
 }

@@ -1,14 +1,13 @@
 //! Tests of settings files, audit chain verification and shell completions.
 
-use super::fixtures::at;
-use super::world::{MockCluster, run};
+use super::audit::entry;
+use super::world::{MockCluster, assert_contains, run, serve};
+use axum::Json;
 use axum::extract::Query;
 use axum::routing::{get, post};
-use axum::{Json, Router};
 use cryptorun_core::model::audit::{AuditEntry, AuditHead};
 use cryptorun_core::model::command::Outcome;
-use cryptorun_core::model::users::Actor;
-use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::position::Position;
 use cryptorun_core::wire::{Accepted, AuditPage, AuditVerdict, InitRequest};
 use cryptorun_view::exit::Exit;
 use std::collections::BTreeMap;
@@ -33,7 +32,7 @@ async fn config_check_names_every_problem_of_every_file() {
     let no_cluster = MockCluster::default();
     let ran = run(&no_cluster, &format!("cryptorun config check {good} {bad}")).await;
     assert_eq!(ran.exit, Exit::CheckFailed);
-    assert!(ran.out.contains("good.yaml: ok, demo\n"), "{}", ran.out);
+    assert_contains(&ran.out, "good.yaml: ok, demo\n");
     assert!(ran.out.contains("2 problems") && ran.out.contains("nam"), "{}", ran.out);
 
     let json = run(&no_cluster, &format!("cryptorun config check {bad} -o json")).await;
@@ -44,7 +43,7 @@ async fn config_check_names_every_problem_of_every_file() {
     let missing = folder.path().join("missing.yaml");
     let ran = run(&no_cluster, &format!("cryptorun config check {}", missing.display())).await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.out.contains("cannot read settings"), "{}", ran.out);
+    assert_contains(&ran.out, "cannot read settings");
 }
 
 #[tokio::test]
@@ -56,7 +55,7 @@ async fn init_sends_only_a_valid_configuration() {
         log.lock().unwrap().push((request.expect, request.config.name));
         Json(Accepted { index: 2, outcome: Outcome::Done })
     };
-    let cluster = MockCluster::of(Router::new().route("/v1/cluster/init", post(init)));
+    let cluster = MockCluster::with_routes([("/v1/cluster/init", post(init))]);
     let ran = run(&cluster, &format!("cryptorun cluster init --expect 3 --config {bad}")).await;
     assert_eq!((ran.exit, got.lock().unwrap().len()), (Exit::Usage, 0));
     let ran = run(&cluster, &format!("cryptorun cluster init --expect 3 --config {good}")).await;
@@ -66,26 +65,15 @@ async fn init_sends_only_a_valid_configuration() {
 
 fn chain(count: u64) -> (Vec<AuditEntry>, AuditHead) {
     let mut head = AuditHead::default();
-    let entries = (0..count)
-        .map(|n| {
-            head.append(AuditEntry {
-                seq: 0,
-                index: 10 + n,
-                at: at(n),
-                actor: Actor::Controller,
-                via: None,
-                action: "grant".to_owned(),
-                subject: if n % 2 == 0 { "warm/global" } else { "P-3" }.to_owned(),
-                detail: format!("token 0.{n}"),
-                hash: Hash::ZERO,
-            })
-        })
-        .collect();
-    (entries, head)
+    let entries = (0..count).map(|n| {
+        let subject = if n % 2 == 0 { "warm/global" } else { "P-3" };
+        head.append(entry(10 + n, n, "the controller", ["grant", subject, &format!("token 0.{n}")]))
+    });
+    (entries.collect(), head)
 }
 
 /// Returns a mock node that always reports an intact chain and, like an old release, ignores search filters.
-fn node(entries: Vec<AuditEntry>, head: AuditHead) -> MockCluster {
+pub fn node(entries: Vec<AuditEntry>, head: AuditHead) -> MockCluster {
     let end = head.end;
     let verdict = AuditVerdict { checked: end.seq, start: Position::START, end, broken_at: None };
     let page = async move |Query(query): Query<BTreeMap<String, String>>| {
@@ -96,11 +84,7 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead) -> MockCluster {
         let some = entries.iter().filter(|e| e.seq >= from).take(limit).cloned().collect();
         Json(AuditPage { entries: some, start: Position::START, end, through: None })
     };
-    MockCluster::of(
-        Router::new()
-            .route("/v1/audit", get(page))
-            .route("/v1/audit/verify", get(async move || Json(verdict))),
-    )
+    MockCluster::with_routes([("/v1/audit", get(page)), ("/v1/audit/verify", serve(verdict))])
 }
 
 #[tokio::test]

@@ -114,5 +114,5 @@ fn a_window_ends_after_it_starts() {
     let window: TimeWindow = "2025-01-01T00:00:00Z/2025-01-01T06:00:00Z".parse().unwrap();
     assert_eq!(window.end.since(window.start).0, 6 * 3_600_000);
     let backwards = "2025-01-01T06:00:00Z/2025-01-01T00:00:00Z".parse::<TimeWindow>();
-    assert!(backwards.unwrap_err().contains("which is not after"));
+    assert!(backwards.unwrap_err().to_string().contains("which is not after"));
 }

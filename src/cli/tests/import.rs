@@ -1,7 +1,7 @@
 //! Tests of `cold import`.
 
 use super::rendering::sessions;
-use super::world::{MockCluster, Node, run};
+use super::world::{MockCluster, Node, assert_contains, run};
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
@@ -47,16 +47,11 @@ fn cluster() -> (MockCluster, Arc<Mutex<Vec<Group>>>) {
         counts
     };
     let path = "/v1/cold/import";
-    let cluster = MockCluster::of(Router::new().route("/v1/sessions", get(listed)))
+    let finish = post(async || r#"{"done":true}"#);
+    let holder = Router::new().route(path, post(writer)).route("/v1/cold/imports/finish", finish);
+    let cluster = MockCluster::with_routes([("/v1/sessions", get(listed))])
         .unlisted_node("w1:7410", Node::Up(Router::new().route(path, post(former))))
-        .unlisted_node(
-            "w2:7410",
-            Node::Up(
-                Router::new()
-                    .route(path, post(writer))
-                    .route("/v1/cold/imports/finish", post(async || r#"{"done":true}"#)),
-            ),
-        );
+        .unlisted_node("w2:7410", Node::Up(holder));
     (cluster, received)
 }
 
@@ -69,7 +64,7 @@ async fn import_follows_the_holder_and_unreadable_file_changes_nothing() {
     std::fs::write(&file, "1767323045,45281.1,0.005\n1767323046,x,1\n").unwrap();
     let ran = run(&cluster, &line).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
-    assert!(ran.err.contains("XBTUSD.csv:2: price 'x' is not a number"), "{}", ran.err);
+    assert_contains(&ran.err, "XBTUSD.csv:2: price 'x' is not a number");
     assert!(cluster.sent().is_empty());
 
     let ran = run(&cluster, &format!("{line} --skip-unreadable")).await;
@@ -113,11 +108,8 @@ async fn skip_unreadable_still_rejects_bad_files_and_reused_ids() {
         (write("b.csv", "1690000000,x,1\n"), "not a number"),
         (days.join(" "), "--without-ids"),
     ] {
-        let ran = run(
-            &cluster,
-            &format!("cryptorun cold import {files} --source x:A/USD --skip-unreadable"),
-        )
-        .await;
+        let line = format!("cryptorun cold import {files} --source x:A/USD --skip-unreadable");
+        let ran = run(&cluster, &line).await;
         assert!(ran.exit == Exit::Usage && ran.err.contains(cause), "{ran:?}");
     }
     assert!(cluster.sent().is_empty());
@@ -134,11 +126,8 @@ async fn import_archive(
     let mut archive = zip::ZipWriter::new(std::fs::File::create(&path).unwrap());
     for (member, has_trade) in members {
         archive.start_file(*member, zip::write::SimpleFileOptions::default()).unwrap();
-        std::io::Write::write_all(
-            &mut archive,
-            if *has_trade { b"1690000000,5.8,1\n" } else { b"" },
-        )
-        .unwrap();
+        let rows = if *has_trade { "1690000000,5.8,1\n" } else { "" };
+        std::io::Write::write_all(&mut archive, rows.as_bytes()).unwrap();
     }
     archive.finish().unwrap();
     let ran = run(&cluster, &format!("cryptorun cold import {} {options}", path.display())).await;

@@ -2,7 +2,7 @@
 
 use super::fixtures;
 use super::rendering::{regions, sessions};
-use super::world::{MockCluster, Node, run};
+use super::world::{MockCluster, Node, run, serve};
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::routing::get;
@@ -42,8 +42,8 @@ fn cluster(east: &Node, is_vacant: bool, has_quorum: bool) -> MockCluster {
     };
     let node = Router::new()
         .route("/v1/sessions", get(sessions))
-        .route("/v1/regions", get(async || Json(regions())))
-        .route("/v1/status", get(async || Json(fixtures::status())));
+        .route("/v1/regions", serve(regions()))
+        .route("/v1/status", serve(fixtures::status()));
     MockCluster::default()
         .node("east:1", east.clone())
         .node("west:1", Node::Up(node))

@@ -1,7 +1,7 @@
 //! Tests of name resolution: letter case, full names and typos.
 
 use super::fixtures::{config, promotion, promotion_status, status, warm};
-use super::world::{MockCluster, Node, run};
+use super::world::{MockCluster, Node, run, serve};
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -14,13 +14,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 fn cluster() -> MockCluster {
-    MockCluster::of(
-        Router::new()
-            .route("/v1/status", get(async || Json(status())))
-            .route("/v1/promotions", get(async || Json(vec![promotion_status(promotion())])))
-            .route("/v1/config", get(async || Json(config_with_user_ana())))
-            .route("/v1/audit", get(async || Json(empty_audit_page()))),
-    )
+    MockCluster::with_routes([
+        ("/v1/status", serve(status())),
+        ("/v1/promotions", serve(vec![promotion_status(promotion())])),
+        ("/v1/config", serve(config_with_user_ana())),
+        ("/v1/audit", serve(empty_audit_page())),
+    ])
 }
 
 fn config_with_user_ana() -> ClusterConfig {
@@ -70,8 +69,8 @@ async fn unknown_scope_error_lists_known_scopes() {
 fn full_scope_name_determines_the_group() {
     assert!("warm/global".parse::<TierOrScope>().is_ok());
     assert!("tepid/global".parse::<TierOrScope>().is_err());
-    assert_eq!(warm_group("warm/eu"), Ok("eu".to_owned()));
-    assert_eq!(warm_group("eu"), Ok("eu".to_owned()));
+    assert_eq!(warm_group("warm/eu").unwrap(), "eu");
+    assert_eq!(warm_group("eu").unwrap(), "eu");
     assert!(warm_group("cold/eu").is_err());
 }
 

@@ -1,8 +1,8 @@
 //! Tests of the output of `notify`, and of notifications in a promotion's history.
 
 use super::fixtures::{at, promotion, promotion_status, read_at};
-use super::world::{MockCluster, run};
-use axum::routing::{get, post};
+use super::world::{MockCluster, run, serve};
+use axum::routing::post;
 use axum::{Json, Router};
 use cryptorun_core::machine::silence::Silence;
 use cryptorun_core::model::notify::{CallKey, EscalationLevel, Event, NoticeKey, Receipt};
@@ -50,7 +50,7 @@ fn status() -> NotifyStatus {
 }
 
 async fn list(status: NotifyStatus) -> String {
-    let router = Router::new().route("/v1/notify", get(async move || Json(status)));
+    let router = Router::new().route("/v1/notify", serve(status));
     let ran = run(&MockCluster::of(router), "cryptorun notify list").await;
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""));
     ran.out
@@ -101,7 +101,7 @@ async fn history_shows_notifications_and_the_no_response_policy() {
     status.silence =
         Some(Silence { people: 1, after: Millis::mins(10), at: Some(at(600_900)), too_much: None });
     let path = "/v1/promotions/P-3";
-    let router = Router::new().route(path, get(async move || Json(status)));
+    let router = Router::new().route(path, serve(status));
     let ran = run(&MockCluster::of(router), "cryptorun replication history P-3").await;
     let lines: Vec<&str> = ran
         .out

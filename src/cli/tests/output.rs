@@ -1,9 +1,9 @@
 //! Tests of output handling: a full disk, a closed pipe, untrusted text and suggested commands.
 
 use super::fixtures::{decision, promotion, promotion_status, status};
-use super::world::{MockCluster, run, run_to};
+use super::world::{MockCluster, assert_contains, run, run_to, serve};
+use axum::Json;
 use axum::routing::{get, post};
-use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::promotion::{Kind, Promotion};
 use cryptorun_core::wire::{Accepted, Explanation};
@@ -13,7 +13,7 @@ use cryptorun_view::terminal::TerminalInfo;
 use std::io::{Error, ErrorKind, Write};
 
 /// A writer whose every write fails with the given error.
-struct FailingWriter(ErrorKind);
+pub struct FailingWriter(pub ErrorKind);
 
 impl Write for FailingWriter {
     fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
@@ -27,13 +27,12 @@ impl Write for FailingWriter {
 
 fn cluster() -> MockCluster {
     let accepted = async || Json(Accepted { index: 9, outcome: Outcome::Done });
-    MockCluster::of(
-        Router::new()
-            .route("/v1/pauses", post(accepted))
-            .route("/v1/promotions/P-3/cancel", post(accepted))
-            .route("/v1/promotions/P-3", get(async || Json(promotion_status(promotion()))))
-            .route("/v1/status", get(async || Json(status()))),
-    )
+    MockCluster::with_routes([
+        ("/v1/pauses", post(accepted)),
+        ("/v1/promotions/P-3/cancel", post(accepted)),
+        ("/v1/promotions/P-3", serve(promotion_status(promotion()))),
+        ("/v1/status", serve(status())),
+    ])
 }
 
 async fn run_with_failing_stdout(error_kind: ErrorKind, line: &str) -> (Exit, String) {
@@ -49,9 +48,9 @@ async fn committed_change_is_reported_on_stderr_when_disk_is_full() {
     let (exit, err) = run_with_failing_stdout(ErrorKind::StorageFull, PAUSE_COMMAND).await;
     assert_eq!(exit, Exit::CheckFailed);
     assert!(err.starts_with("cannot write the output"), "{err}");
-    assert!(
-        err.contains("the change was made:\nautomatic failover of warm/global is paused for 300 s"),
-        "{err}"
+    assert_contains(
+        &err,
+        "the change was made:\nautomatic failover of warm/global is paused for 300 s",
     );
 }
 
@@ -59,7 +58,7 @@ async fn committed_change_is_reported_on_stderr_when_disk_is_full() {
 async fn closed_pipe_does_not_fail_a_committed_change() {
     let (exit, err) = run_with_failing_stdout(ErrorKind::BrokenPipe, PAUSE_COMMAND).await;
     assert_eq!(exit, Exit::Done);
-    assert!(err.contains("warm/global is paused"), "{err}");
+    assert_contains(&err, "warm/global is paused");
 }
 
 #[tokio::test]
@@ -75,10 +74,10 @@ async fn control_characters_and_newlines_in_reasons_are_escaped() {
     let forged = "ok\u{1b}[2J\r\u{202e}\nP-3 done";
     let asked = Promotion { reason: Some(forged.to_owned()), ..promotion() };
     let response = promotion_status(asked.clone());
-    let router = Router::new()
-        .route("/v1/promotions/P-3", get(async move || Json(response)))
-        .route("/v1/promotions", get(async move || Json(vec![promotion_status(asked)])));
-    let cluster = MockCluster::of(router);
+    let cluster = MockCluster::with_routes([
+        ("/v1/promotions/P-3", serve(response)),
+        ("/v1/promotions", serve(vec![promotion_status(asked)])),
+    ]);
     for line in ["cryptorun replication history", "cryptorun replication history P-3"] {
         let ran = run(&cluster, line).await;
         assert!(ran.out.contains(r"ok\u{1b}[2J\r\u{202e}\nP-3 done"), "{}", ran.out);
@@ -99,10 +98,10 @@ async fn suggested_command_includes_the_given_client_options() {
             ..super::fixtures::explanation()
         })
     };
-    let cluster = MockCluster::of(Router::new().route("/v1/explain", get(explained)));
+    let cluster = MockCluster::with_routes([("/v1/explain", get(explained))]);
     let line = "cryptorun replication explain --tier warm --to us-west-2";
     let plain = run(&cluster, line).await.out;
-    assert!(plain.contains("do: cryptorun replication approve P-3\n"), "{plain}");
+    assert_contains(&plain, "do: cryptorun replication approve P-3\n");
     let typed = run(&cluster, &format!("{line} --endpoints a:1,b:2 --key /k/my;key")).await.out;
     let carried = "cryptorun replication --endpoints a:1,b:2 --key '/k/my;key' approve P-3\n";
     assert!(typed.contains(carried), "{typed}");

@@ -1,7 +1,7 @@
 //! Tests of requesting, approving and following promotions.
 
 use super::fixtures::{at, done, dry_run, problem, promotion, promotion_status, running, status};
-use super::world::{MockCluster, run, run_on};
+use super::world::{MockCluster, assert_contains, run, run_on, serve};
 use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -55,7 +55,7 @@ async fn a_dry_run_is_the_default_and_changes_nothing() {
         log.lock().unwrap().push(request);
         Json(dry_run(Kind::Switchover))
     };
-    let cluster = MockCluster::of(Router::new().route("/v1/promotions", post(ask)));
+    let cluster = MockCluster::with_routes([("/v1/promotions", post(ask))]);
     for line in [
         "cryptorun replication failover --tier warm --promote us-west-2",
         "cryptorun replication failover --tier warm --promote us-west-2 --dry-run",
@@ -64,7 +64,7 @@ async fn a_dry_run_is_the_default_and_changes_nothing() {
         let ran = run(&cluster, line).await;
         assert_eq!(ran.exit, Exit::Done, "{ran:?}");
         assert!(ran.out.starts_with("dry run: nothing was changed\nplan "), "{}", ran.out);
-        assert!(ran.out.contains(": switchover warm/global us-east-1 → us-west-2"), "{}", ran.out);
+        assert_contains(&ran.out, ": switchover warm/global us-east-1 → us-west-2");
     }
     assert!(
         requests.lock().unwrap().iter().all(|request| request.dry_run && request.kind.is_none())
@@ -77,14 +77,14 @@ async fn residency_violation_is_refused_before_sending_the_request() {
     let count = requests.clone();
     let ask = async move || *count.lock().unwrap() += 1;
     let eu = status().scopes.into_iter().find(|scope| scope.residency.is_some()).unwrap();
-    let router = Router::new()
-        .route("/v1/scopes/warm/eu", get(async move || Json(eu)))
-        .route("/v1/promotions", post(ask));
-    let cluster = MockCluster::of(router);
+    let cluster = MockCluster::with_routes([
+        ("/v1/scopes/warm/eu", serve(eu)),
+        ("/v1/promotions", post(ask)),
+    ]);
     let line = "cryptorun replication switchover --tier warm --group eu --execute --reason x --to";
     let ran = run(&cluster, &format!("{line} us-west-2")).await;
     assert_eq!((ran.exit, *requests.lock().unwrap()), (Exit::Refused, 0), "{ran:?}");
-    assert!(ran.err.contains("its data stays in eu-west-1"), "{}", ran.err);
+    assert_contains(&ran.err, "its data stays in eu-west-1");
     run(&cluster, &format!("{line} eu-west-1")).await;
     assert_eq!(*requests.lock().unwrap(), 1, "a move within the residency is requested");
 }
@@ -97,7 +97,7 @@ async fn dry_run_that_would_be_refused_exits_3() {
     let line = "cryptorun replication failover --tier warm --promote us-west-2 --demote eu-central";
     let ran = run(&MockCluster::of(router), line).await;
     assert_eq!(ran.exit, Exit::Refused);
-    assert!(ran.out.contains("would be refused: eu-west-1 does not hold"), "{}", ran.out);
+    assert_contains(&ran.out, "would be refused: eu-west-1 does not hold");
 }
 
 #[tokio::test]
@@ -124,7 +124,7 @@ async fn an_approval_that_is_not_enough_stays_pending() {
     let (cluster, _) = promotion_cluster(promotion(), promotion());
     let ran = run(&cluster, "cryptorun replication approve P-3 --yes").await;
     assert_eq!(ran.exit, Exit::Pending);
-    assert!(ran.out.contains("approve with:  cryptorun replication approve P-3"), "{}", ran.out);
+    assert_contains(&ran.out, "approve with:  cryptorun replication approve P-3");
 }
 
 #[tokio::test]
@@ -153,7 +153,7 @@ async fn interactive_approval_shows_bound_facts_and_prompts() {
         (yes.exit, yes.out.as_str()),
         (Exit::Done, "P-3 done in 0.71 s · write pause 0.39 s · lost 0\n")
     );
-    assert!(yes.err.contains("✓ fetch_tail 0.06 s: 0 rows"), "{}", yes.err);
+    assert_contains(&yes.err, "✓ fetch_tail 0.06 s: 0 rows");
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +162,7 @@ async fn wait_timeout_does_not_cancel_the_promotion() {
     let line = "cryptorun replication approve P-3 --yes --timeout 3s";
     let ran = run(&cluster, line).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Pending, ""));
-    assert!(ran.err.contains("cancel:  cryptorun replication cancel P-3"), "{}", ran.err);
+    assert_contains(&ran.err, "cancel:  cryptorun replication cancel P-3");
     assert_eq!(reasons.lock().unwrap().len(), 1, "one approval, no cancel");
 }
 
@@ -193,7 +193,7 @@ async fn deny_pause_and_emergency_need_a_reason() {
     ] {
         let ran = run(&cluster, line).await;
         assert_eq!(ran.exit, Exit::Usage, "{line}");
-        assert!(ran.err.contains("hint: give a reason with --reason"), "{}", ran.err);
+        assert_contains(&ran.err, "hint: give a reason with --reason");
     }
     let told = run_on(&cluster, "cryptorun replication deny P-3", INTERACTIVE, "not now\n").await;
     assert_eq!(told.exit, Exit::Done);
@@ -210,8 +210,8 @@ async fn approve_without_id_lists_pending_approvals() {
         rules: Vec::new(),
     };
     let router = Router::new()
-        .route("/v1/whoami", get(async move || Json(me)))
-        .route("/v1/promotions/P-3", get(async || Json(promotion_status(promotion()))));
+        .route("/v1/whoami", serve(me))
+        .route("/v1/promotions/P-3", serve(promotion_status(promotion())));
     let ran = run(&MockCluster::of(router.clone()), "cryptorun replication approve").await;
     assert_eq!(ran.exit, Exit::Done);
     assert!(ran.out.ends_with("approve with: cryptorun replication approve P-3\n"), "{}", ran.out);
@@ -233,8 +233,7 @@ async fn pause_sends_its_duration_and_resume_ends_it() {
         second.lock().unwrap().push(format!("{query:?} {}", body.len()));
         accepted()
     };
-    let router = Router::new().route("/v1/pauses", post(pause).delete(resume));
-    let cluster = MockCluster::of(router);
+    let cluster = MockCluster::with_routes([("/v1/pauses", post(pause).delete(resume))]);
     let line = "cryptorun replication pause --tier warm --group eu --for 2h --reason disk";
     let ran = run(&cluster, line).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
@@ -264,11 +263,7 @@ async fn resume_of_an_unpaused_scope_succeeds() {
                 scope.pause = Some(Pause { owner, reason, at: at(0), until_log, until_wall });
             });
         }
-        MockCluster::of(
-            Router::new()
-                .route("/v1/pauses", delete(refused))
-                .route("/v1/status", get(async move || Json(answer))),
-        )
+        MockCluster::with_routes([("/v1/pauses", delete(refused)), ("/v1/status", serve(answer))])
     };
     let line = "cryptorun replication resume --tier warm";
     let over = run(&paused(false), line).await;

@@ -1,43 +1,24 @@
 //! Tests of signed checkpoints and short proofs, which are verified with the CA certificate.
 
-use super::fixtures::at;
-use super::world::{CliOutput, MockCluster, run, run_with};
-use axum::extract::Query;
-use axum::routing::get;
-use axum::{Json, Router};
+use super::audit::entry;
+use super::world::{assert_contains, run, run_offline};
 use cryptorun_core::model::audit::{
     AuditEntry, AuditHead, Checkpoint, MerkleTree, Proof, ProofBuilder, Signed,
 };
 use cryptorun_core::model::config::ClusterId;
-use cryptorun_core::model::users::Actor;
-use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};
 use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
-use cryptorun_view::terminal::TerminalInfo;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 fn chain(detail: &str) -> (Vec<AuditEntry>, AuditHead) {
     let mut head = AuditHead::default();
-    let entries = (0..20).map(|n| {
-        head.append(AuditEntry {
-            seq: 0,
-            index: n,
-            at: at(n),
-            actor: Actor::Person("ana".into()),
-            via: None,
-            action: "approve".to_owned(),
-            subject: format!("P-{n}"),
-            detail: detail.to_owned(),
-            hash: Hash::ZERO,
-        })
-    });
+    let entries =
+        (0..20).map(|n| head.append(entry(n, n, "ana", ["approve", &format!("P-{n}"), detail])));
     (entries.collect(), head)
 }
 
@@ -62,12 +43,6 @@ fn proof(entries: &[AuditEntry], seq: u64, under: Signed) -> Proof {
     Proof { entry: of(seq).unwrap(), before, beside: builder.finish().unwrap(), under }
 }
 
-/// Runs a command line without a cluster.
-async fn run_offline(line: &str) -> CliOutput {
-    let no_cluster = |_: &_| Err(Failure::usage("this needs no cluster"));
-    run_with(&no_cluster, line, TerminalInfo::default(), "").await
-}
-
 #[tokio::test]
 async fn saved_proof_verifies_against_the_ca_certificate() {
     let folder = tempfile::tempdir().unwrap();
@@ -82,7 +57,7 @@ async fn saved_proof_verifies_against_the_ca_certificate() {
     let ran = check(&proof, 7, &ca).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
     let expected = "proven: entry 7 is among the 20 that n1 of us-east-1 signed on ";
-    assert!(ran.out.contains(expected), "{}", ran.out);
+    assert_contains(&ran.out, expected);
 
     let mut edited = proof.clone();
     edited.entry.detail = "never".to_owned();
@@ -117,20 +92,8 @@ async fn saved_checkpoint_detects_a_rewritten_audit_log() {
         // A rewritten chain is consistent in itself, but does not match the checkpoint.
         ("never", Exit::CheckFailed, "entry 20 IS NOT THE ONE that n1 on "),
     ] {
-        let (entries, AuditHead { end, .. }) = chain(detail);
-        let page = async move |Query(query): Query<BTreeMap<String, u64>>| {
-            let from = query["from"];
-            let some = entries.iter().filter(|entry| entry.seq >= from).cloned().collect();
-            Json(AuditPage { entries: some, start: Position::START, end, through: None })
-        };
-        let verdict =
-            AuditVerdict { checked: end.seq, start: Position::START, end, broken_at: None };
-        let cluster = MockCluster::of(
-            Router::new()
-                .route("/v1/audit", get(page))
-                .route("/v1/audit/verify", get(async move || Json(verdict))),
-        );
-        let ran = run(&cluster, &line).await;
+        let (entries, head) = chain(detail);
+        let ran = run(&super::files::node(entries, head), &line).await;
         assert!(ran.exit == exit && ran.err.contains(expected), "{ran:?}");
     }
 }

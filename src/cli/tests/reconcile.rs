@@ -2,8 +2,7 @@
 
 use super::fixtures::{NOW, at, fork, region, warm};
 use super::rendering::sessions;
-use super::world::{MockCluster, Node, run};
-use axum::routing::get;
+use super::world::{MockCluster, Node, assert_contains, run, serve};
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::reconcile::{End, Fates, Order, Reconciliation};
@@ -16,7 +15,7 @@ use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
 use std::sync::{Arc, Mutex};
 
-fn row(trades: u64) -> CandleRow {
+pub fn row(trades: u64) -> CandleRow {
     CandleRow {
         complete: true,
         quality: None,
@@ -55,7 +54,7 @@ fn cluster(quarantined: u64) -> (MockCluster, Arc<Mutex<Vec<ReconcileRequest>>>)
         }],
         unheard: Vec::new(),
     };
-    let worker = Router::new().route("/v1/warm/reconciliation", get(async move || Json(plan)));
+    let worker = Router::new().route("/v1/warm/reconciliation", serve(plan));
     let requests: Arc<Mutex<Vec<ReconcileRequest>>> = Arc::default();
     let known = Reconciliation {
         scope: warm(),
@@ -71,8 +70,8 @@ fn cluster(quarantined: u64) -> (MockCluster, Arc<Mutex<Vec<ReconcileRequest>>>)
         Json(Accepted { index: 900, outcome: Outcome::Done })
     };
     let control = Router::new()
-        .route("/v1/sessions", get(async || Json(sessions())))
-        .route("/v1/reconciliations", get(async move || Json([known])).post(order));
+        .route("/v1/sessions", serve(sessions()))
+        .route("/v1/reconciliations", serve([known]).post(order));
     (MockCluster::of(control).unlisted_node("w1:7410", Node::Up(worker)), requests)
 }
 
@@ -117,5 +116,5 @@ async fn merge_with_quarantined_rows_exits_1() {
     let line = "cryptorun reconcile apply --tier warm --reason looked --forks 4c4c4c4c";
     let ran = run(&cluster, line).await;
     assert_eq!(ran.exit, Exit::CheckFailed, "{ran:?}");
-    assert!(ran.out.contains("kept for review: cryptorun reviews list"), "{}", ran.out);
+    assert_contains(&ran.out, "kept for review: cryptorun reviews list");
 }

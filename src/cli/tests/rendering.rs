@@ -4,7 +4,9 @@ pub use super::fixtures::sessions;
 use super::fixtures::{
     self, done, dry_run, explanation, promotion, promotion_status, region_lost_status, status,
 };
-use super::world::{CliOutput, MockCluster, Node, run, run_on};
+use super::reconcile::row;
+use super::world::{CliOutput, MockCluster, Node, assert_contains, run, run_on, serve};
+use crate::output::screen::Screen;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -43,11 +45,7 @@ pub fn regions() -> Vec<RegionStatus> {
 }
 
 fn cluster_with_status(status: Status) -> MockCluster {
-    MockCluster::of(
-        Router::new()
-            .route("/v1/status", get(async move || Json(status)))
-            .route("/v1/regions", get(async || Json(regions()))),
-    )
+    MockCluster::with_routes([("/v1/status", serve(status)), ("/v1/regions", serve(regions()))])
 }
 
 async fn out(cluster: &MockCluster, line: &str) -> String {
@@ -136,16 +134,10 @@ async fn misspelt_region_error_lists_known_regions() {
 
 #[tokio::test]
 async fn narrow_terminal_truncates_text_and_then_stacks_columns() {
+    let cluster = cluster_with_status(status());
     let on = async |width| {
         let facts = TerminalInfo { width: Some(width), ..TerminalInfo::default() };
-        run_on(
-            &cluster_with_status(status()),
-            "cryptorun replication status --tier warm",
-            facts,
-            "",
-        )
-        .await
-        .out
+        run_on(&cluster, "cryptorun replication status --tier warm", facts, "").await.out
     };
     let narrow = on(106).await;
     assert!(narrow.lines().skip(3).all(|line| line.chars().count() <= 106), "{narrow}");
@@ -190,26 +182,23 @@ async fn colour_is_used_only_on_a_terminal() {
     let facts = TerminalInfo { colour: true, stdout_terminal: true, ..TerminalInfo::default() };
     let line = "cryptorun replication status";
     let coloured = run_on(&cluster_with_status(region_lost_status()), line, facts, "").await.out;
-    assert!(coloured.contains("\x1b[1;31mLOST us-east-1\x1b[0m"), "{coloured}");
+    assert_contains(&coloured, "\x1b[1;31mLOST us-east-1\x1b[0m");
     let plain = out(&cluster_with_status(region_lost_status()), line).await;
     assert!(!plain.contains('\x1b'));
 }
 
 #[tokio::test]
 async fn json_and_yaml_output_match_the_api_types() {
-    let json =
-        out(&cluster_with_status(region_lost_status()), "cryptorun replication status -o json")
-            .await;
+    let cluster = cluster_with_status(region_lost_status());
+    let json = out(&cluster, "cryptorun replication status -o json").await;
     assert_eq!(serde_json::from_str::<Status>(&json).unwrap(), region_lost_status());
-    let yaml =
-        out(&cluster_with_status(region_lost_status()), "cryptorun replication status -o yaml")
-            .await;
+    let yaml = out(&cluster, "cryptorun replication status -o yaml").await;
     assert_eq!(serde_yaml_ng::from_str::<Status>(&yaml).unwrap(), region_lost_status());
 }
 
 #[tokio::test]
 async fn explain_prints_the_next_command() {
-    let router = Router::new().route("/v1/explain", get(async || Json(explanation())));
+    let router = Router::new().route("/v1/explain", serve(explanation()));
     let line = "cryptorun replication explain --tier warm --target us-west-2";
     assert_snapshot!(out(&MockCluster::of(router), line).await, @r"
     warm/global → us-west-2: a failover would proceed with 1 more person
@@ -243,13 +232,10 @@ async fn dry_run_prints_the_execute_command() {
 
 #[tokio::test]
 async fn history_lists_promotions_and_shows_details() {
-    let router = Router::new()
-        .route(
-            "/v1/promotions",
-            get(async || Json([promotion_status(promotion()), promotion_status(done())])),
-        )
-        .route("/v1/promotions/P-3", get(async || Json(promotion_status(done()))));
-    let cluster = MockCluster::of(router);
+    let cluster = MockCluster::with_routes([
+        ("/v1/promotions", serve([promotion_status(promotion()), promotion_status(done())])),
+        ("/v1/promotions/P-3", serve(promotion_status(done()))),
+    ]);
     assert_snapshot!(out(&cluster, "cryptorun replication history").await, @r"
     ID   ASKED                 KIND        SCOPE        FROM       TO         BY   STATE                    WRITE PAUSE  LOST  REASON
     P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  waits for 1 more person  –            –     kernel update
@@ -347,9 +333,8 @@ async fn refusals_show_time_spans_and_unmet_conditions() {
     };
     let none = Refusals { covered: None, refusals: Vec::new(), ..refused.clone() };
     let line = "cryptorun replication refusals --tier warm";
-    let answering = |refused: Refusals| {
-        MockCluster::of(Router::new().route("/v1/refusals", get(async move || Json(refused))))
-    };
+    let answering =
+        |refused: Refusals| MockCluster::with_routes([("/v1/refusals", serve(refused))]);
     assert_snapshot!(out(&answering(refused), line).await, @r"
     warm/global: 2026-01-02T14:00:00Z to 2026-01-02T15:00:00Z
 
@@ -395,14 +380,9 @@ async fn simulate_shows_each_moment_with_its_predicates() {
 
 /// Returns a simulation with two requests under each policy, of which only the first matches between the policies.
 fn policy_comparison() -> Simulation {
-    let asks = vec![
-        simulated_request(60, Afterwards::CameBack),
-        simulated_request(600, Afterwards::Moved),
-    ];
-    let others = vec![
-        simulated_request(50, Afterwards::CameBack),
-        simulated_request(300, Afterwards::CameBack),
-    ];
+    let recovered = |start_s| simulated_request(start_s, Afterwards::CameBack);
+    let asks = vec![recovered(60), simulated_request(600, Afterwards::Moved)];
+    let others = vec![recovered(50), recovered(300)];
     Simulation { asks, by_policy: Some(others), moments: Vec::new(), ..simulation(90) }
 }
 
@@ -462,29 +442,13 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
             position: Position { seq: 812, hash: Hash::ZERO },
             staleness: Millis::secs(8),
             watermark: WallTime(fixtures::NOW),
-            rows: vec![CandleRow {
-                complete: true,
-                quality: None,
-                reason: String::new(),
-                clock: None,
-                venue: "kraken".to_owned(),
-                symbol: "BTC/USD".to_owned(),
-                open_time: WallTime(fixtures::NOW),
-                open: "91234.5".to_owned(),
-                high: "91240.0".to_owned(),
-                low: "91230.1".to_owned(),
-                close: "91239.9".to_owned(),
-                volume: "1.25000000".to_owned(),
-                trades: 17,
-                state: "revised".to_owned(),
-                revision: 1,
-            }],
+            rows: vec![CandleRow { state: "revised".to_owned(), revision: 1, ..row(17) }],
         };
-        Node::Up(Router::new().route("/v1/warm/candles", get(async move || Json(candles))))
+        Node::Up(Router::new().route("/v1/warm/candles", serve(candles)))
     };
     let control = Router::new()
-        .route("/v1/sessions", get(async || Json(sessions())))
-        .route("/v1/regions", get(async || Json(regions())));
+        .route("/v1/sessions", serve(sessions()))
+        .route("/v1/regions", serve(regions()));
     let cluster = MockCluster::of(control)
         .unlisted_node("w1:7410", worker("primary"))
         .unlisted_node("w2:7410", worker("replica"));
@@ -501,13 +465,8 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     assert_eq!(cluster.sent()[1..3], ["w1:7410 GET /v1/certs", asked]);
     let no_worker = run(&cluster, "cryptorun warm get --symbol BTC/USD --region eu-west").await;
     assert_eq!(no_worker.exit, Exit::CheckFailed);
-    assert!(
-        no_worker
-            .err
-            .starts_with("error: no worker in eu-west-1 with a session serves warm/global"),
-        "{}",
-        no_worker.err
-    );
+    let expected = "error: no worker in eu-west-1 with a session serves warm/global";
+    assert!(no_worker.err.starts_with(expected), "{}", no_worker.err);
 }
 
 /// Serves the two lease changes that follow the index in `watch_from`.
@@ -524,13 +483,8 @@ async fn leases(Query(query): Query<BTreeMap<String, u64>>) -> Response {
         if index.is_multiple_of(2) {
             (lease.phase, lease.holder) = (Phase::Vacant, None);
         }
-        let data = serde_json::to_string(&LeaseEvent {
-            index,
-            leases: vec![lease],
-            valid: Vec::new(),
-            elapsed_ms: 0,
-        })
-        .unwrap();
+        let event = LeaseEvent { index, leases: vec![lease], valid: Vec::new(), elapsed_ms: 0 };
+        let data = serde_json::to_string(&event).unwrap();
         format!("event: change\nid: {index}\ndata: {data}\n\n")
     };
     let from = query.get("watch_from").copied().unwrap_or(0);
@@ -539,7 +493,7 @@ async fn leases(Query(query): Query<BTreeMap<String, u64>>) -> Response {
 
 #[tokio::test(start_paused = true)]
 async fn watch_resumes_after_the_last_shown_index() {
-    let cluster = MockCluster::of(Router::new().route("/v1/leases", get(leases)));
+    let cluster = MockCluster::with_routes([("/v1/leases", get(leases))]);
     let ran = run(&cluster, "cryptorun replication watch --count 3").await;
     assert_eq!(ran.exit, Exit::Done);
     assert_snapshot!(ran.out, @r"
@@ -553,28 +507,11 @@ async fn watch_resumes_after_the_last_shown_index() {
     assert_eq!(serde_json::from_str::<LeaseEvent>(&json.out).unwrap().index, 8);
 }
 
-/// A writer that behaves like a closed pipe.
-struct ClosedPipe;
-
-impl std::io::Write for ClosedPipe {
-    fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
-        Err(std::io::ErrorKind::BrokenPipe.into())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
 #[test]
 fn closed_pipe_ends_the_command_quietly() {
+    let closed = || Box::new(super::output::FailingWriter(std::io::ErrorKind::BrokenPipe));
     let input = Box::new(std::io::empty());
-    let mut screen = crate::output::screen::Screen::new(
-        TerminalInfo::default(),
-        Box::new(ClosedPipe),
-        Box::new(ClosedPipe),
-        input,
-    );
+    let mut screen = Screen::new(TerminalInfo::default(), closed(), closed(), input);
     let failure = screen.line("more").unwrap_err();
     assert_eq!((failure.exit(), failure.text().as_str()), (Exit::Done, ""));
 }

@@ -1,9 +1,7 @@
 //! Tests of the output and exit code of `slo`.
 
 use super::fixtures;
-use super::world::{MockCluster, run};
-use axum::routing::get;
-use axum::{Json, Router};
+use super::world::{MockCluster, run, serve};
 use cryptorun_core::model::report::RegionReport;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::region::Link;
@@ -24,10 +22,10 @@ async fn each_objective_shows_its_value_or_not_measured() {
         report: Some(report),
         reported: None,
     };
-    let router = Router::new()
-        .route("/v1/status", get(async || Json(fixtures::status())))
-        .route("/v1/regions", get(async move || Json(vec![region])));
-    let cluster = MockCluster::of(router);
+    let cluster = MockCluster::with_routes([
+        ("/v1/status", serve(fixtures::status())),
+        ("/v1/regions", serve(vec![region])),
+    ]);
     let ran = run(&cluster, "cryptorun slo").await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
     let line = |what: &str| {

@@ -1,7 +1,7 @@
 //! Tests of the client over real sockets with mutual TLS.
 
 use super::fixtures::status;
-use super::world::{CliOutput, run_with};
+use super::world::{CliOutput, assert_contains, run_with, serve};
 use axum::extract::ConnectInfo;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -27,11 +27,8 @@ fn issue(authority: &Authority, root: &Path, class: Class, name: &str) -> PathBu
     let id = SpiffeId::new("test.example", authority.cluster(), class, "us-east-1", name).unwrap();
     let folder = root.join(format!("{}-{name}", authority.cluster()));
     let validity = Validity::from_now(Duration::from_secs(3600));
-    authority
-        .issue_with_hosts(&id, &["localhost"], validity)
-        .unwrap()
-        .write(authority, &folder)
-        .unwrap();
+    let issued = authority.issue_with_hosts(&id, &["localhost"], validity).unwrap();
+    issued.write(authority, &folder).unwrap();
     folder
 }
 
@@ -39,13 +36,9 @@ fn issue(authority: &Authority, root: &Path, class: Class, name: &str) -> PathBu
 async fn node(credentials: &Path) -> SocketAddr {
     let tls = TlsStore::load(TlsFiles::in_folder(credentials)).unwrap();
     let expect = Expect::anyone(&tls.id().cluster);
-    let listener = MtlsListener::bind(
-        SocketAddr::from(([127, 0, 0, 1], 0)),
-        tls.server(expect, Protocol::Http),
-        ListenerLimits::default(),
-    )
-    .await
-    .unwrap();
+    let (local, server) =
+        (SocketAddr::from(([127, 0, 0, 1], 0)), tls.server(expect, Protocol::Http));
+    let listener = MtlsListener::bind(local, server, ListenerLimits::default()).await.unwrap();
     let addr = listener.addr();
     let me = async |ConnectInfo(peer): ConnectInfo<Peer>| {
         Json(WhoAmI {
@@ -58,7 +51,7 @@ async fn node(credentials: &Path) -> SocketAddr {
     };
     let router = Router::new()
         .route("/v1/whoami", get(me))
-        .route("/v1/status", get(async || Json(status())))
+        .route("/v1/status", serve(status()))
         .into_make_service_with_connect_info::<Peer>();
     tokio::spawn(async move { axum::serve(listener, router).await });
     addr
@@ -110,10 +103,10 @@ async fn invalid_endpoint_or_missing_file_is_a_usage_error() {
     let ana = issue(&authority("demo"), root.path(), Class::Person, "ana");
     let ran = run_over_tls("cryptorun whoami", "localhost", &ana).await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.err.contains("'localhost' is not an endpoint like"), "{}", ran.err);
+    assert_contains(&ran.err, "'localhost' is not an endpoint like");
     let ran = run_over_tls("cryptorun whoami", "localhost:1", &root.path().join("nowhere")).await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.err.contains("cannot read"), "{}", ran.err);
+    assert_contains(&ran.err, "cannot read");
 }
 
 #[tokio::test]
@@ -132,5 +125,5 @@ async fn node_with_revoked_certificate_is_rejected() {
     authority.add_to_crl(&folder, &credentials.join("cert.pem")).unwrap();
     let ran = whoami().await;
     assert_eq!(ran.exit, Exit::Unreachable, "{ran:?}");
-    assert!(ran.err.contains("revoked"), "{}", ran.err);
+    assert_contains(&ran.err, "revoked");
 }

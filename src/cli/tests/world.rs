@@ -5,6 +5,7 @@ use crate::output::screen::Screen;
 use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
+use axum::routing::MethodRouter;
 use clap::{CommandFactory, Parser};
 use cryptorun_client::api::transport::{
     Event, Events, Method, Reply, Request, SendError, Transport,
@@ -72,6 +73,13 @@ impl MockCluster {
     /// Returns a cluster of one healthy node.
     pub fn of(router: Router) -> Self {
         Self::default().node("a:1", Node::Up(router))
+    }
+
+    /// Returns a cluster of one healthy node with these routes.
+    pub fn with_routes<const N: usize>(routes: [(&str, MethodRouter); N]) -> Self {
+        Self::of(
+            routes.into_iter().fold(Router::new(), |all, (path, route)| all.route(path, route)),
+        )
     }
 
     /// Appends an endpoint to the client's list.
@@ -165,6 +173,22 @@ pub async fn run(cluster: &MockCluster, line: &str) -> CliOutput {
     run_on(cluster, line, TerminalInfo::default(), "").await
 }
 
+/// Runs a command line without a cluster or client settings.
+pub async fn run_offline(line: &str) -> CliOutput {
+    let no_cluster = |_: &_| Err(Failure::usage("this needs no cluster"));
+    run_with(&no_cluster, line, TerminalInfo::default(), "").await
+}
+
+/// Returns a handler that responds to every GET with `body`.
+pub fn serve<T: serde::Serialize + Clone + Send + Sync + 'static>(body: T) -> MethodRouter {
+    axum::routing::get(async move || axum::Json(body))
+}
+
+#[track_caller]
+pub fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is not in:\n{text}");
+}
+
 /// Runs a command line, split at whitespace, on the given terminal with `input` as stdin.
 pub async fn run_on(
     cluster: &MockCluster,
@@ -197,10 +221,8 @@ pub async fn run_to(
     input: &str,
     out: Box<dyn Write + Send>,
 ) -> (Exit, String) {
-    let program = match Program::try_parse_from(line.split_whitespace()) {
-        Ok(program) => program,
-        Err(e) => panic!("{line}: {e}"),
-    };
+    let program = Program::try_parse_from(line.split_whitespace());
+    let program = program.unwrap_or_else(|error| panic!("{line}: {error}"));
     let ProgramCommand::Client(verb) = program.verb else { panic!("{line} is no client's verb") };
     let err = CapturedOutput::default();
     let input = Box::new(Cursor::new(input.to_owned()));
@@ -232,8 +254,8 @@ impl Checker for StubChecker {
         format!("cluster: {}\n", config.name)
     }
 
-    fn simulate(&self, folder: &Path, _: &SimulationRequest) -> Result<Simulation, String> {
-        Err(format!("{} has no incident", folder.display()))
+    fn simulate(&self, folder: &Path, _: &SimulationRequest) -> Result<Simulation, Failure> {
+        Err(Failure::usage(format!("{} has no incident", folder.display())))
     }
 }
 

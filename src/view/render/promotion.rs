@@ -7,31 +7,36 @@ use cryptorun_core::model::loss::rows_of;
 use cryptorun_core::model::notify::Receipt;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State, StepRecord, StepState};
 use cryptorun_core::model::users::more_people;
-use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::PromotionStatus;
 
 /// Renders the list of promotions for `replication history`.
 pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
-    let mut table = Table::default();
-    for title in
-        ["ID", "ASKED", "KIND", "SCOPE", "FROM", "TO", "BY", "STATE", "WRITE PAUSE", "LOST"]
-    {
-        table = table.column(title);
-    }
-    table = table.text_column("REASON");
+    let mut table = Table::new(&[
+        "ID",
+        "ASKED",
+        "KIND",
+        "SCOPE",
+        "FROM",
+        "TO",
+        "BY",
+        "STATE",
+        "WRITE PAUSE",
+        "LOST",
+    ])
+    .text_column("REASON");
     for PromotionStatus { promotion: p, .. } in promotions {
-        table.row(vec![
-            p.id.into(),
-            format_time(p.opened.wall).into(),
-            p.kind.into(),
-            p.scope.to_string().into(),
-            p.from.to_string().into(),
-            p.to.to_string().into(),
-            p.requester.to_string().into(),
-            short_state(p).into(),
-            or_none(p.measured.write_pause_ms.map(format_measured_ms)).into(),
-            or_none(p.measured.lost_rows).into(),
-            reason(p).into(),
+        table.row(&[
+            &p.id,
+            &format_time(p.opened.wall),
+            &p.kind,
+            &p.scope,
+            &p.from,
+            &p.to,
+            &p.requester,
+            &short_state(p),
+            &or_none(p.measured.write_pause_ms.map(format_measured_ms)),
+            &or_none(p.measured.lost_rows),
+            &reason(p),
         ]);
     }
     table.draw(facts)
@@ -49,23 +54,21 @@ pub fn kind_explanation(kind: Kind) -> String {
 
 /// Renders the promotions that await approval, with the commands to approve them.
 pub fn pending_table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
-    let mut table = Table::default();
-    for title in ["ID", "KIND", "SCOPE", "FROM", "TO", "BY", "MISSING", "LOSS", "EXPIRES"] {
-        table = table.column(title);
-    }
-    table = table.text_column("REASON");
+    let mut table =
+        Table::new(&["ID", "KIND", "SCOPE", "FROM", "TO", "BY", "MISSING", "LOSS", "EXPIRES"])
+            .text_column("REASON");
     for PromotionStatus { promotion: p, people_missing, .. } in promotions {
-        table.row(vec![
-            p.id.into(),
-            p.kind.into(),
-            p.scope.to_string().into(),
-            p.from.to_string().into(),
-            p.to.to_string().into(),
-            p.requester.to_string().into(),
-            people_missing.into(),
-            p.loss.describe(p.scope.tier).into(),
-            format_time(p.expires_wall).into(),
-            reason(p).into(),
+        table.row(&[
+            &p.id,
+            &p.kind,
+            &p.scope,
+            &p.from,
+            &p.to,
+            &p.requester,
+            &people_missing,
+            &p.loss.describe(p.scope.tier),
+            &format_time(p.expires_wall),
+            &reason(p),
         ]);
     }
     let mut text = table.draw(facts);
@@ -77,10 +80,8 @@ pub fn pending_table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> St
 
 /// Returns the command that approves the promotion.
 pub fn approve_line(status: &PromotionStatus) -> String {
-    status
-        .approve_with
-        .clone()
-        .unwrap_or_else(|| format!("cryptorun replication approve {}", status.promotion.id))
+    let default = || format!("cryptorun replication approve {}", status.promotion.id);
+    status.approve_with.clone().unwrap_or_else(default)
 }
 
 pub fn reason(p: &Promotion) -> String {
@@ -100,12 +101,9 @@ pub fn short_state(p: &Promotion) -> String {
 /// Describes a promotion's state in one sentence.
 pub fn state(p: &Promotion) -> String {
     match &p.state {
-        State::Waiting => format!(
-            "{} waits for {}, expires {}",
-            p.id,
-            more_people(p.approvals_missing()),
-            format_time(p.expires_wall)
-        ),
+        State::Waiting => {
+            format!("{} {}, expires {}", p.id, short_state(p), format_time(p.expires_wall))
+        }
         State::Running => match p.current_step() {
             Some(record) => format!("{} is running, at {}", p.id, record.step),
             None => format!("{} is running", p.id),
@@ -224,17 +222,13 @@ pub fn details(status: &PromotionStatus) -> String {
     for (who, approval) in &p.approvals {
         let why =
             approval.reason.as_deref().map(|r| format!(": {}", one_line(r))).unwrap_or_default();
-        text.push_str(&format!(
-            "  {:<10}{who} {}{why}\n",
-            "approved",
-            exact_time(approval.at.wall)
-        ));
+        text.push_str(&format!("  {:<10}{who} {}{why}\n", "approved", approval.at.wall));
     }
     if let Some(at) = p.agreed {
-        text.push_str(&format!("  {:<10}{}\n", "agreed", exact_time(at.wall)));
+        text.push_str(&format!("  {:<10}{}\n", "agreed", at.wall));
     }
     for record in p.steps.iter() {
-        let when = record.started.map(|s| exact_time(s.wall)).unwrap_or_default();
+        let when = record.started.map(|s| s.wall.to_string()).unwrap_or_default();
         text.push_str(&format!("  {when:<26}{}\n", step(record)));
     }
     let mut field = |name: &str, value: Option<String>| {
@@ -253,12 +247,10 @@ pub fn details(status: &PromotionStatus) -> String {
     field("unsealed", (!p.unsealed.is_empty()).then(|| list(&p.unsealed)));
     field("loss", Some(p.loss.describe(p.scope.tier)));
     field("lost", actual_loss(p));
-    field(
-        "pause",
-        p.measured.write_pause_ms.map(|ms| format!("{} without writes", format_measured_ms(ms))),
-    );
+    let pause = p.measured.write_pause_ms.map(format_measured_ms);
+    field("pause", pause.map(|span| format!("{span} without writes")));
     field("moved in", p.measured.move_ms.map(format_measured_ms));
-    field("ended", p.ended.map(|at| exact_time(at.wall)));
+    field("ended", p.ended.map(|at| at.wall.to_string()));
     text.push_str(&format!("{}\n", state(p)));
     if status.people_missing > 0 && p.is_open() {
         text.push_str(&format!("approve with: {}\n", approve_line(status)));
@@ -270,9 +262,5 @@ pub fn details(status: &PromotionStatus) -> String {
 fn receipt_line(receipt: &Receipt) -> String {
     let (driver, event) = (&receipt.call.driver, receipt.call.notice.event);
     let failed = receipt.failed.as_ref().map(|why| format!(", not taken: {why}"));
-    format!("{} {driver}: {event}{}", exact_time(receipt.at.wall), failed.unwrap_or_default())
-}
-
-fn exact_time(at: WallTime) -> String {
-    at.to_string()
+    format!("{} {driver}: {event}{}", receipt.at.wall, failed.unwrap_or_default())
 }

@@ -12,7 +12,7 @@ use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_core::wire::{Consistency, ReadAt, ScopeStatus, SinkStatus, Status};
+use cryptorun_core::wire::{Consistency, ForkStatus, ReadAt, ScopeStatus, SinkStatus, Status};
 use std::collections::BTreeSet;
 
 /// Renders all scopes, or the columns of one region.
@@ -148,11 +148,8 @@ pub fn missed_targets_except(status: &Status, incidents: &[ActiveIncident]) -> V
     let is_faulty =
         |region: &RegionName| incidents.iter().any(|it| it.region.as_ref() == Some(region));
     let mut past = Vec::new();
-    for scope in status
-        .scopes
-        .iter()
-        .filter(|it| incidents.iter().all(|known| !known.scopes.contains(&it.scope)))
-    {
+    let is_explained = |scope| incidents.iter().any(|it| it.scopes.contains(scope));
+    for scope in status.scopes.iter().filter(|it| !is_explained(&it.scope)) {
         match &scope.phase {
             Phase::Vacant if scope.job => {}
             Phase::Vacant => past.push(format!("{} is vacant", scope.scope)),
@@ -162,20 +159,13 @@ pub fn missed_targets_except(status: &Status, incidents: &[ActiveIncident]) -> V
         for (region, sink) in
             scope.regions.iter().filter(|(region, s)| s.level != Level::Ok && !is_faulty(region))
         {
-            if scope.scope.is_application() {
-                past.push(format!("{} in {region}: {}", scope.scope, candidate(sink)));
-                continue;
-            }
+            let (name, level) = (&scope.scope, sink.level);
             past.push(match sink.reported {
-                None => format!("{} in {region} {}", scope.scope, copy(scope, sink).text),
+                _ if name.is_application() => format!("{name} in {region}: {}", candidate(sink)),
+                None => format!("{name} in {region} {}", copy(scope, sink).text),
                 Some(_) => {
-                    format!(
-                        "{} in {region} {} {}{}",
-                        scope.scope,
-                        age(sink),
-                        sink.level,
-                        missing_feeds_note(sink)
-                    )
+                    let (age, note) = (or_none(sink.age), missing_feeds_note(sink));
+                    format!("{name} in {region} {age} {level}{note}")
                 }
             });
         }
@@ -209,10 +199,7 @@ pub fn problems(status: &Status) -> Vec<String> {
 
 fn overview(scopes: &[ScopeStatus]) -> Table {
     let regions: BTreeSet<&RegionName> = scopes.iter().flat_map(|s| s.regions.keys()).collect();
-    let mut table = Table::default();
-    for title in ["SCOPE", "MODE", "PHASE", "HOLDER", "EPOCH", "LEASE"] {
-        table = table.column(title);
-    }
+    let mut table = Table::new(&["SCOPE", "MODE", "PHASE", "HOLDER", "EPOCH", "LEASE"]);
     for region in &regions {
         table = table.column(region);
     }
@@ -227,48 +214,43 @@ fn overview(scopes: &[ScopeStatus]) -> Table {
             or_none(scope.lease).into(),
         ];
         let cell = |it: &SinkStatus| copy(scope, it);
-        row.extend(regions.iter().map(|region| scope.regions.get(*region).map_or_else(none, cell)));
+        row.extend(
+            regions.iter().map(|region| scope.regions.get(*region).map_or(NONE.into(), cell)),
+        );
         row.push(next_holder_text(scope).into());
-        table.row(row);
+        table.push(row);
     }
     table
 }
 
 fn of_region(scopes: &[ScopeStatus], region: &RegionName) -> Table {
-    let mut table = Table::default();
-    for title in ["SCOPE", "REGION", "ROLE", "STATE", "AGE", "BEHIND", "POSITION", "REPORTED"] {
-        table = table.column(title);
-    }
-    for title in ["FENCED", "MODE", "PHASE", "HOLDER", "EPOCH", "LEASE"] {
-        table = table.column(title);
-    }
+    let mut table = Table::new(&[
+        "SCOPE", "REGION", "ROLE", "STATE", "AGE", "BEHIND", "POSITION", "REPORTED", "FENCED",
+        "MODE", "PHASE", "HOLDER", "EPOCH", "LEASE",
+    ]);
     for scope in scopes {
         let Some(sink) = scope.regions.get(region) else { continue };
         let is_application = scope.scope.is_application();
         let tracked =
             |value: String| Cell::from(if is_application { NOT_TRACKED.to_owned() } else { value });
-        table.row(vec![
-            scope.scope.to_string().into(),
-            region.to_string().into(),
-            if is_application { candidate(sink) } else { sink.role.to_string() }.into(),
-            Cell::toned(sink.level, tone(sink.level)),
-            tracked(or_none(sink.age)),
-            tracked(or_none(sink.behind.as_ref())),
-            tracked(sink.end.to_string()),
-            sink.reported.map_or(NONE.to_owned(), |age| format!("{age} ago")).into(),
-            sink.fenced.to_string().into(),
-            mode(scope).into(),
-            phase(scope),
-            or_none(scope.holder.as_ref()).into(),
-            scope.token.epoch.to_string().into(),
-            or_none(scope.lease).into(),
+        table.row(&[
+            &scope.scope,
+            &region,
+            &if is_application { candidate(sink) } else { sink.role.to_string() },
+            &Cell::toned(sink.level, tone(sink.level)),
+            &tracked(or_none(sink.age)),
+            &tracked(or_none(sink.behind.as_ref())),
+            &tracked(sink.end.to_string()),
+            &sink.reported.map_or(NONE.to_owned(), |age| format!("{age} ago")),
+            &sink.fenced,
+            &mode(scope),
+            &phase(scope),
+            &or_none(scope.holder.as_ref()),
+            &scope.token.epoch,
+            &or_none(scope.lease),
         ]);
     }
     table
-}
-
-fn none() -> Cell {
-    NONE.into()
 }
 
 pub fn tone(level: Level) -> Tone {
@@ -277,10 +259,6 @@ pub fn tone(level: Level) -> Tone {
         Level::Warn => Tone::Warn,
         Level::Crit => Tone::Bad,
     }
-}
-
-fn age(sink: &SinkStatus) -> String {
-    or_none(sink.age)
 }
 
 /// Returns a suffix that names the symbols for which a copy receives no trades. The copy's age alone would hide them.
@@ -298,9 +276,9 @@ pub fn copy(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
         _ if sink.reported.is_none() => format!("no report {}", sink.level),
         Role::Primary if sink.level == Level::Ok => "primary".to_owned(),
         Role::Primary => format!("primary {}", sink.level),
-        Role::Replica => format!("{} {}", age(sink), sink.level),
+        Role::Replica => format!("{} {}", or_none(sink.age), sink.level),
         Role::CatchingUp | Role::Fenced | Role::Rejoining => {
-            format!("{} {} {}", sink.role, age(sink), sink.level)
+            format!("{} {} {}", sink.role, or_none(sink.age), sink.level)
         }
     };
     Cell::toned(text, tone(sink.level))
@@ -361,27 +339,18 @@ pub fn next_holder_text(scope: &ScopeStatus) -> String {
 fn notes(status: &Status) -> String {
     let mut text = String::new();
     for scope in &status.scopes {
+        let name = &scope.scope;
         if let Some(pause) = &scope.pause {
-            text.push_str(&format!(
-                "paused {} by {} until {}: {}\n",
-                scope.scope,
-                pause.owner,
-                format_time(pause.until_wall),
-                pause.reason
-            ));
+            let (owner, until, reason) =
+                (&pause.owner, format_time(pause.until_wall), &pause.reason);
+            text.push_str(&format!("paused {name} by {owner} until {until}: {reason}\n"));
         }
         if !scope.unsealed.is_empty() {
-            text.push_str(&format!(
-                "unsealed {}: {}, sealed on first contact\n",
-                scope.scope,
-                list(&scope.unsealed)
-            ));
+            let sinks = list(&scope.unsealed);
+            text.push_str(&format!("unsealed {name}: {sinks}, sealed on first contact\n"));
         }
-        for fork in &scope.forks {
-            text.push_str(&format!(
-                "fork {} of {} rows kept in {}\n",
-                fork.fork.name, fork.fork.rows, fork.region
-            ));
+        for ForkStatus { fork, region, .. } in &scope.forks {
+            text.push_str(&format!("fork {} of {} rows kept in {region}\n", fork.name, fork.rows));
         }
     }
     if !status.open.is_empty() {

@@ -38,13 +38,30 @@ impl Cell {
     }
 }
 
+/// A value that a table can show: a [`Cell`], or anything displayable as a cell without colour.
+pub trait ToCell {
+    fn to_cell(&self) -> Cell;
+}
+
+impl ToCell for Cell {
+    fn to_cell(&self) -> Cell {
+        self.clone()
+    }
+}
+
+impl<T: ToString> ToCell for T {
+    fn to_cell(&self) -> Cell {
+        Cell::toned(self.to_string(), Tone::Plain)
+    }
+}
+
 impl<T: ToString> From<T> for Cell {
     fn from(text: T) -> Self {
         Self::toned(text, Tone::Plain)
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Table {
     titles: Vec<String>,
     shrinks: Vec<bool>,
@@ -52,6 +69,12 @@ pub struct Table {
 }
 
 impl Table {
+    /// Creates a table whose columns are never truncated.
+    pub fn new(titles: &[&str]) -> Self {
+        let titles: Vec<String> = titles.iter().map(ToString::to_string).collect();
+        Self { shrinks: vec![false; titles.len()], titles, rows: Vec::new() }
+    }
+
     /// Adds a column that is never truncated.
     pub fn column(mut self, title: impl ToString) -> Self {
         self.titles.push(title.to_string());
@@ -61,15 +84,18 @@ impl Table {
 
     /// Adds a free-text column, which may be truncated.
     pub fn text_column(mut self, title: impl ToString) -> Self {
-        self = self.column(title);
-        if let Some(last) = self.shrinks.last_mut() {
-            *last = true;
-        }
+        self.titles.push(title.to_string());
+        self.shrinks.push(true);
         self
     }
 
     /// Adds a row, which must have one cell per column.
-    pub fn row(&mut self, cells: Vec<Cell>) {
+    pub fn row(&mut self, values: &[&dyn ToCell]) {
+        self.push(values.iter().map(|value| (**value).to_cell()).collect());
+    }
+
+    /// Like [`Self::row`], for a row that was built cell by cell.
+    pub fn push(&mut self, cells: Vec<Cell>) {
         debug_assert_eq!(cells.len(), self.titles.len(), "one cell a column");
         self.rows.push(cells);
     }

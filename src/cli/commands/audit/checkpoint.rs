@@ -2,10 +2,8 @@
 //! operators, the checkpoint later proves that no earlier entry was modified.
 
 use super::prove;
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use cryptorun_core::model::audit::Signed;
-use cryptorun_view::exit::Exit;
 
 pub async fn run(context: &mut Context) -> CommandResult {
     let signed: Signed = context.client.get("/v1/audit/checkpoint").await?;

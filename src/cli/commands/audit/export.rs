@@ -1,17 +1,14 @@
 //! `audit export`: writes a range of the audit log to a file that can be verified offline.
 
 use super::file::{ExportHeader, ExportLine, FORMAT};
-use crate::CommandResult;
-use crate::invocation::Context;
 use crate::output::line_file::LineFileWriter;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::audit::{AuditEntry, verify};
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::wire::{AuditPage, ClusterStatus};
 use cryptorun_view::audit::PAGE_MAX;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -127,12 +124,8 @@ async fn copy_entries(
         let tenth = (at.seq - header.before.seq) * PROGRESS_STEPS / all;
         if tenth > reported_step && context.screen.terminal.stderr_terminal {
             reported_step = tenth;
-            context.screen.print_stderr(format_args!(
-                "entry {} of {} to {}",
-                at.seq,
-                header.first(),
-                header.last.seq
-            ));
+            let (first, last) = (header.first(), header.last.seq);
+            context.screen.print_stderr(format_args!("entry {} of {first} to {last}", at.seq));
         }
     }
     Ok(at)
@@ -162,17 +155,12 @@ fn gap_error(missing: u64, then: Option<u64>) -> Failure {
     if missing > 1 {
         hint.push_str(&format!("\n      or what comes before it: --to {}", missing - 1));
     }
-    Failure::Check {
-        message: format!("{what} not available from this node; nothing was written"),
-        hint: Some(hint),
-    }
+    Failure::check_hint(format!("{what} not available from this node; nothing was written"), hint)
 }
 
 fn broken_chain_error(seq: u64) -> Failure {
-    Failure::Check {
-        message: format!(
-            "entry {seq} is edited, missing or out of order on this node; nothing was written"
-        ),
-        hint: Some("run `cryptorun audit verify` against each of --endpoints".to_owned()),
-    }
+    Failure::check_hint(
+        format!("entry {seq} is edited, missing or out of order on this node; nothing was written"),
+        "run `cryptorun audit verify` against each of --endpoints",
+    )
 }

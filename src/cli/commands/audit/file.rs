@@ -6,6 +6,7 @@
 //! A file cannot prove its own origin, because a forger can recompute the whole chain. That takes the hash of a later
 //! entry from a trusted source.
 
+use crate::Failure;
 use crate::output::line_file::{LineHashChain, file_error};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::config::ClusterId;
@@ -14,9 +15,7 @@ use cryptorun_core::types::chain;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::audit::AuditMatches;
-use cryptorun_view::failure::Failure;
-use serde::Deserialize;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -85,6 +84,21 @@ pub enum ExportReadError {
     Damaged(Box<DamagedLine>),
 }
 
+/// The content that was found instead of a valid line.
+#[derive(Debug, thiserror::Error)]
+enum BadLine {
+    #[error("the end of the file")]
+    EndOfFile,
+    #[error("a line too long")]
+    TooLong,
+    #[error("a truncated line")]
+    Truncated,
+    #[error("unreadable content: {0}")]
+    NotJson(#[from] serde_json::Error),
+    #[error("a line in non-canonical form")]
+    NonCanonical,
+}
+
 /// Reads and verifies an export sequentially.
 pub struct ExportReader<R> {
     from: R,
@@ -108,23 +122,18 @@ impl<R: BufRead> ExportReader<R> {
         let mut chain = LineHashChain::default();
         let expected = "the header line, {\"cryptorun_audit\":…}";
         let damage = |found: String| damaged(None, 1, expected, found);
-        let text = match line(&mut from, path)? {
-            Ok(text) => text,
-            Err(found) => return Err(damage(found)),
-        };
+        let text = line(&mut from, path)?.map_err(|bad| damage(bad.to_string()))?;
         if let Some(format) = format_of(&text).filter(|format| *format != u64::from(FORMAT)) {
+            let path = path.display();
             return Err(ExportReadError::Unreadable(Failure::usage_hint(
-                format!(
-                    "{} has format {format}; this program reads format {FORMAT}",
-                    path.display()
-                ),
+                format!("{path} has format {format}; this program reads format {FORMAT}"),
                 "read it with the cryptorun that wrote it, or a later one",
             )));
         }
         let header = match parse_canonical(&text) {
             Ok(ExportLine::CryptorunAudit(header)) => header,
             Ok(_) => return Err(damage("another line".to_owned())),
-            Err(found) => return Err(damage(found)),
+            Err(bad) => return Err(damage(bad.to_string())),
         };
         let is_valid_range = header.before.seq < header.last.seq
             && (header.before.seq > 0 || header.before == Position::START);
@@ -147,12 +156,9 @@ impl<R: BufRead> ExportReader<R> {
             true => (None, "the trailer line".to_owned()),
             false => (Some(next), format!("entry {next}")),
         };
-        let damage = |found: String| damaged(entry, number, expected.clone(), found);
-        let text = match line(&mut self.from, &self.path)? {
-            Ok(text) => text,
-            Err(found) => return Err(damage(found)),
-        };
-        match parse_canonical(&text).map_err(damage)? {
+        let damage = |found: String| damaged(entry, number, &expected, found);
+        let text = line(&mut self.from, &self.path)?.map_err(|bad| damage(bad.to_string()))?;
+        match parse_canonical(&text).map_err(|bad| damage(bad.to_string()))? {
             ExportLine::CryptorunAudit(_) => Err(damage("another beginning".to_owned())),
             ExportLine::Entry(entry) if is_past_last || entry.seq != next => {
                 Err(damage(format!("entry {}", entry.seq)))
@@ -168,7 +174,7 @@ impl<R: BufRead> ExportReader<R> {
                     let LineHashChain { lines, hash } = self.chain;
                     let expected = format!("{lines} lines that hash to {hash}");
                     let found = format!("a line that was changed, or another end: {hash}");
-                    return Err(damaged(None, number, expected, found));
+                    return Err(damaged(None, number, &expected, found));
                 }
                 match line(&mut self.from, &self.path)? {
                     Err(_) if self.is_at_end() => Ok(None),
@@ -184,7 +190,7 @@ impl<R: BufRead> ExportReader<R> {
     /// Verifies the hash of `entry` and returns the chain position after it.
     fn verify_entry(&self, entry: &AuditEntry, line: u64) -> Result<Position, ExportReadError> {
         let damage =
-            |expected: String, found: String| damaged(Some(entry.seq), line, expected, found);
+            |expected: String, found: String| damaged(Some(entry.seq), line, &expected, found);
         let reached = chain::Chain::Audit.append(self.at, &entry.body());
         if reached.hash != entry.hash {
             return Err(damage(
@@ -213,41 +219,31 @@ impl<R: BufRead> ExportReader<R> {
     }
 }
 
-fn damaged(
-    entry: Option<u64>,
-    line: u64,
-    expected: impl Into<String>,
-    found: String,
-) -> ExportReadError {
-    ExportReadError::Damaged(Box::new(DamagedLine {
-        entry,
-        line,
-        expected: expected.into(),
-        found,
-    }))
+fn damaged(entry: Option<u64>, line: u64, expected: &str, found: String) -> ExportReadError {
+    let expected = expected.to_owned();
+    ExportReadError::Damaged(Box::new(DamagedLine { entry, line, expected, found }))
 }
 
 /// Reads the next line without its newline. The inner error describes what was found instead of a complete line.
-fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>, ExportReadError> {
+fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, BadLine>, ExportReadError> {
     let mut text = Vec::new();
     from.take(LINE_MAX)
         .read_until(b'\n', &mut text)
         .map_err(|error| ExportReadError::Unreadable(file_error("read", path, &error)))?;
     Ok(match text.pop() {
         Some(b'\n') => Ok(text),
-        None => Err("the end of the file".to_owned()),
-        Some(_) if text.len() as u64 + 1 == LINE_MAX => Err("a line too long".to_owned()),
-        Some(_) => Err("a truncated line".to_owned()),
+        None => Err(BadLine::EndOfFile),
+        Some(_) if text.len() as u64 + 1 == LINE_MAX => Err(BadLine::TooLong),
+        Some(_) => Err(BadLine::Truncated),
     })
 }
 
 /// Parses a line and requires its canonical encoding, so that no byte escapes verification.
-fn parse_canonical(text: &[u8]) -> Result<ExportLine, String> {
-    let line: ExportLine =
-        serde_json::from_slice(text).map_err(|error| format!("unreadable content: {error}"))?;
+fn parse_canonical(text: &[u8]) -> Result<ExportLine, BadLine> {
+    let line: ExportLine = serde_json::from_slice(text)?;
     match serde_json::to_vec(&line) {
         Ok(again) if again == text => Ok(line),
-        _ => Err("a line in non-canonical form".to_owned()),
+        _ => Err(BadLine::NonCanonical),
     }
 }
 
@@ -268,12 +264,8 @@ pub fn find_in(
     };
     let mut reader = open(path).map_err(damaged)?;
     let of = reader.header();
-    let mut found = AuditMatches {
-        start: of.before,
-        first: of.first(),
-        end: of.last,
-        ..AuditMatches::default()
-    };
+    let (start, first, end) = (of.before, of.first(), of.last);
+    let mut found = AuditMatches { start, first, end, ..AuditMatches::default() };
     while let Some(entry) = reader.next_entry().map_err(damaged)? {
         if predicate(&entry) {
             found.entries.push(entry);
@@ -283,14 +275,10 @@ pub fn find_in(
 }
 
 /// Returns the error for a damaged export. No results are shown from such a file.
-pub fn damaged_file_error(path: &Path, damage: &DamagedLine) -> Failure {
-    Failure::Check {
-        message: format!("{} is damaged: {damage}", path.display()),
-        hint: Some(format!(
-            "use another copy; for details: cryptorun audit verify {}",
-            path.display()
-        )),
-    }
+fn damaged_file_error(path: &Path, damage: &DamagedLine) -> Failure {
+    let path = path.display();
+    let hint = format!("use another copy; for details: cryptorun audit verify {path}");
+    Failure::check_hint(format!("{path} is damaged: {damage}"), hint)
 }
 
 impl std::fmt::Display for DamagedLine {

@@ -1,16 +1,13 @@
 //! `audit list`: lists audit entries, which record changes of ownership or rules, and refused requests.
 
 use super::report_gaps;
-use crate::CommandResult;
-use crate::invocation::Context;
 use crate::output::audit as render;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::audit::AuditFilter;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::AuditPage;
 use cryptorun_view::audit::{AuditGap, find, period};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 
 #[derive(Clone, Debug, Args)]
 pub struct List {

@@ -5,10 +5,10 @@
 //! hash.
 
 use super::file::{DamagedLine, ExportReadError, open};
-use crate::CommandResult;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::audit::{AuditEntry, Proof as ShortProof, Signed};
 use cryptorun_core::types::position::{Hash, Position};
@@ -16,8 +16,6 @@ use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::SpiffeId;
 use cryptorun_platform::tls::{self, SignatureError};
 use cryptorun_view::args::{ClientArgs, Format};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
@@ -85,13 +83,8 @@ pub fn offline(args: Prove, client: &ClientArgs, screen: &mut Screen) -> Command
         let proof = read(&path)?;
         return verify_proof(seq, &proof, client.ca.as_deref(), client.output, screen);
     }
-    prove_from_export(
-        seq,
-        file.unwrap_or_default(),
-        head.unwrap_or_default(),
-        client.output,
-        screen,
-    )
+    let (file, head) = (file.unwrap_or_default(), head.unwrap_or_default());
+    prove_from_export(seq, file, head, client.output, screen)
 }
 
 /// Reads a JSON file written by another `audit` command.

@@ -6,10 +6,10 @@
 
 use super::file::find_in;
 use super::report_gaps;
-use crate::CommandResult;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::audit::sentence::{RequestSummary, parse_approvals_missing};
 use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
@@ -20,8 +20,6 @@ use cryptorun_core::types::time::{LogTime, Millis, Stamp};
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_view::args::Format;
 use cryptorun_view::audit::{AuditGap, AuditMatches, find};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::str::FromStr;

@@ -2,18 +2,16 @@
 
 use super::file::{DamagedLine, ExportHeader, ExportReadError, open};
 use super::prove;
-use crate::CommandResult;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::audit::{Checkpoint, Signed};
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_view::args::Format;
 use cryptorun_view::audit::verify_chain;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -78,13 +76,13 @@ async fn verify_checkpoint(
     };
     let by = format!("{} on {at}", signer.id);
     if seq < start.seq {
-        return Err(Failure::Check {
-            message: format!(
+        return Err(Failure::check_hint(
+            format!(
                 "entry {seq}, which {by} signed, was pruned: the audit log begins at {}",
                 start.seq + 1
             ),
-            hint: Some("use a later checkpoint".to_owned()),
-        });
+            "use a later checkpoint",
+        ));
     }
     let page: AuditPage = context.client.get(&format!("/v1/audit?from={seq}&limit=1")).await?;
     let same =

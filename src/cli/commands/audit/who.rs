@@ -2,21 +2,19 @@
 
 use super::file::find_in;
 use super::report_gaps;
-use crate::CommandResult;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::identity::{Class, IdentityError, SpiffeId};
+use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_view::args::Format;
 use cryptorun_view::audit::{AuditGap, AuditMatches, find, period};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -78,18 +76,19 @@ pub async fn run(args: Who, context: &mut Context) -> CommandResult {
 }
 
 /// Parses an identity, given as the audit log writes it or as a SPIFFE id.
-fn parse_identity(text: &str) -> Result<Actor, String> {
+fn parse_identity(text: &str) -> Result<Actor, Failure> {
     if !text.starts_with("spiffe://") {
-        return text.parse();
+        return text.parse().map_err(Failure::usage);
     }
-    let SpiffeId { class, id, .. } = text.parse().map_err(|e: IdentityError| e.to_string())?;
+    let SpiffeId { class, id, .. } = text.parse().map_err(Failure::usage)?;
     match class {
         Class::Person => Ok(Actor::Person(OperatorId(id))),
         Class::Service => Ok(Actor::Service(id)),
         Class::Worker => Ok(Actor::Worker(id)),
-        Class::Node => {
-            format!("node {}", id.trim_start_matches(|c: char| !c.is_ascii_digit())).parse()
-        }
+        Class::Node => parse_identity(&format!(
+            "node {}",
+            id.trim_start_matches(|c: char| !c.is_ascii_digit())
+        )),
     }
 }
 

@@ -1,14 +1,11 @@
 //! `cluster add`: adds a node with an empty disk as a learner, which becomes a voter once it has caught up.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::wire::AddMemberRequest;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use std::time::Duration;
 
 /// Request timeout. The new node receives the whole state within this one request.

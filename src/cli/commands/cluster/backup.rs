@@ -2,23 +2,17 @@
 
 pub mod file;
 
-use crate::CommandResult;
-use crate::invocation::Context;
 use crate::output::line_file::LineFileWriter;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{AuditPage, Backup};
 use cryptorun_view::args::ClientArgs;
+use cryptorun_view::audit::PAGE_MAX;
 use cryptorun_view::client::Client;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use file::BackupLine;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
-
-/// Audit entries fetched per request.
-const AUDIT_PAGE_SIZE: u64 = 1000;
 
 #[derive(Clone, Debug, Args)]
 pub struct Snapshot {
@@ -41,8 +35,7 @@ pub struct BackupSummary {
 pub async fn run(args: Snapshot, context: &mut Context) -> CommandResult {
     let Some(path) = args.to else {
         let nothing = serde_json::json!({});
-        let accepted =
-            context.client.change(Method::Post, "/v1/cluster/snapshot", &nothing).await?;
+        let accepted = context.post("/v1/cluster/snapshot", &nothing).await?;
         context.show(&accepted, |accepted, _| format!("written at index {}\n", accepted.index))?;
         return Ok(Exit::Done);
     };
@@ -50,15 +43,10 @@ pub async fn run(args: Snapshot, context: &mut Context) -> CommandResult {
     let backup: Backup = client.get("/v1/cluster/backup").await?;
     let written = write(&path, backup, &client, "linearizable").await?;
     context.show(&written, |written, _| {
-        format!(
-            "backup {} of {} at index {}: {} records, {} audit entries\nin {}\n",
-            written.hash.short(),
-            written.cluster,
-            written.index,
-            written.records,
-            written.audit,
-            written.file.display()
-        )
+        let BackupSummary { file, hash, cluster, index, records, audit } = written;
+        let contents = format!("{records} records, {audit} audit entries");
+        let (hash, file) = (hash.short(), file.display());
+        format!("backup {hash} of {cluster} at index {index}: {contents}\nin {file}\n")
     })?;
     Ok(Exit::Done)
 }
@@ -87,7 +75,7 @@ pub async fn write(
     let first_kept = newest.first().map_or(u64::MAX, |entry| entry.seq);
     let mut next = start.seq + 1;
     while next < first_kept && first_kept != u64::MAX {
-        let limit = AUDIT_PAGE_SIZE.min(first_kept - next);
+        let limit = PAGE_MAX.min(first_kept - next);
         let path = format!("/v1/audit?from={next}&limit={limit}&consistency={consistency}");
         let page: AuditPage = client.get(&path).await?;
         if page.entries.first().is_none_or(|entry| entry.seq != next) {

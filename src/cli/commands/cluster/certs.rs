@@ -3,12 +3,10 @@
 //! Used between the steps of a CA rotation: a new CA may sign once all processes trust it, and an old CA may be removed
 //! once none of its certificates is in use.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CertificateSeen, Credentials, NodeCredentials, SessionStatus};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{NONE, format_time};
 use cryptorun_view::terminal::TerminalInfo;
@@ -64,14 +62,12 @@ pub async fn run(args: Certs, context: &mut Context) -> CommandResult {
 }
 
 /// Returns the problems that `cluster certs` would list.
-pub async fn findings(context: &Context) -> Result<Vec<String>, cryptorun_view::failure::Failure> {
+pub async fn findings(context: &Context) -> Result<Vec<String>, Failure> {
     Ok(build_report(fetch_credentials(context).await?, Millis::ZERO).findings)
 }
 
 /// Fetches the credentials of all nodes through one node, and those of each worker from its advertised address.
-async fn fetch_credentials(
-    context: &Context,
-) -> Result<Vec<ProcessCredentials>, cryptorun_view::failure::Failure> {
+async fn fetch_credentials(context: &Context) -> Result<Vec<ProcessCredentials>, Failure> {
     let nodes: Vec<NodeCredentials> = context.client.get("/v1/cluster/certs").await?;
     let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
     let mut processes: Vec<ProcessCredentials> = nodes
@@ -233,45 +229,37 @@ fn missing_crl_finding(
 
 fn text(report: &CertReport, facts: &TerminalInfo) -> String {
     let reported = report.processes.iter().filter(|process| process.credentials.is_some()).count();
-    let mut authorities = Table::default();
-    for title in ["AUTHORITY", "UNTIL", "TRUSTED BY", "PRESENTED BY"] {
-        authorities = authorities.column(title);
-    }
-    authorities = authorities.text_column("NAME");
+    let mut authorities =
+        Table::new(&["AUTHORITY", "UNTIL", "TRUSTED BY", "PRESENTED BY"]).text_column("NAME");
     for one in &report.authorities {
-        authorities.row(vec![
-            one.authority.clone().into(),
-            one.until.map_or(NONE.to_owned(), format_time).into(),
-            format!("{} of {reported}", one.trusted_by).into(),
-            one.presented_by.len().into(),
-            one.name.clone().into(),
+        authorities.row(&[
+            &one.authority,
+            &one.until.map_or(NONE.to_owned(), format_time),
+            &format!("{} of {reported}", one.trusted_by),
+            &one.presented_by.len(),
+            &one.name,
         ]);
     }
-    let mut processes = Table::default();
-    for title in ["PROCESS", "PRESENTS", "OF", "UNTIL", "TRUSTS", "REVOKED"] {
-        processes = processes.column(title);
-    }
-    processes = processes.text_column("CAUSE");
+    let mut processes = Table::new(&["PROCESS", "PRESENTS", "OF", "UNTIL", "TRUSTS", "REVOKED"])
+        .text_column("CAUSE");
     for one in &report.processes {
         let shown = |show: fn(&Credentials) -> String| {
             one.credentials.as_ref().map_or(NONE.to_owned(), show)
         };
-        processes.row(vec![
-            one.process.clone().into(),
-            shown(|c| c.presents.serial.chars().take(8).collect()).into(),
-            shown(|c| c.presents.authority.clone()).into(),
-            shown(|c| format_time(c.presents.until)).into(),
-            shown(|c| {
+        processes.row(&[
+            &one.process,
+            &shown(|c| c.presents.serial.chars().take(8).collect()),
+            &shown(|c| c.presents.authority.clone()),
+            &shown(|c| format_time(c.presents.until)),
+            &shown(|c| {
                 let keys: Vec<&str> = c.trusts.iter().map(|t| t.authority.as_str()).collect();
                 keys.join(" ")
-            })
-            .into(),
-            shown(|c| match c.revocations.is_empty() {
+            }),
+            &shown(|c| match c.revocations.is_empty() {
                 true => "no list".to_owned(),
                 false => c.revocations.iter().map(|list| list.revoked).sum::<u64>().to_string(),
-            })
-            .into(),
-            one.cause.clone().unwrap_or_default().into(),
+            }),
+            &one.cause.clone().unwrap_or_default(),
         ]);
     }
     let mut text = format!("{}\n{}", authorities.draw(facts), processes.draw(facts));

@@ -1,12 +1,9 @@
 //! `cluster init`: initializes the cluster through any one node, which waits for the others.
 
-use crate::CommandResult;
-use crate::invocation::{Context, Host};
+use crate::{CommandResult, Context, Exit, Failure, Host};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::wire::{InitRequest, Status};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::failure::settings_failure;
 use cryptorun_view::render::status::problems;
 use std::path::PathBuf;

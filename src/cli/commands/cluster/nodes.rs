@@ -1,10 +1,8 @@
 //! `cluster nodes`: shows each node's own status, and whether the nodes' states agree.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::wire::{NodeSeen, NodeStatus};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{NONE, or_none};
 use cryptorun_view::terminal::TerminalInfo;
@@ -36,11 +34,9 @@ fn describe_problem(node: &NodeSeen) -> Option<String> {
 
 /// Renders the node table, which `cluster upgrade` also shows.
 pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
-    let mut table = Table::default();
-    for title in ["NODE", "REGION", "PROGRAM", "VERSIONS", "APPLIED", "STATE", "DISK"] {
-        table = table.column(title);
-    }
-    table = table.text_column("CAUSE");
+    let mut table =
+        Table::new(&["NODE", "REGION", "PROGRAM", "VERSIONS", "APPLIED", "STATE", "DISK"])
+            .text_column("CAUSE");
     for node in nodes {
         let field =
             |show: fn(&NodeStatus) -> String| node.standing.as_ref().map_or(NONE.to_owned(), show);
@@ -49,15 +45,15 @@ pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
             (Some(false), Some(index)) => format!("DIFFERS at {index}"),
             _ => NONE.to_owned(),
         };
-        table.row(vec![
-            node.node.into(),
-            node.region.to_string().into(),
-            field(|s| s.program.clone()).into(),
-            field(|s| format!("{}–{}", s.versions.min, s.versions.max)).into(),
-            field(|s| s.applied.to_string()).into(),
-            state.into(),
-            or_none(node.standing.as_ref().and_then(|s| s.disk.clone())).into(),
-            describe_problem(node).unwrap_or_default().into(),
+        table.row(&[
+            &node.node,
+            &node.region,
+            &field(|s| s.program.clone()),
+            &field(|s| format!("{}–{}", s.versions.min, s.versions.max)),
+            &field(|s| s.applied.to_string()),
+            &state,
+            &or_none(node.standing.as_ref().and_then(|s| s.disk.clone())),
+            &describe_problem(node).unwrap_or_default(),
         ]);
     }
     table.draw(facts)

@@ -1,12 +1,9 @@
 //! `cluster prefer-leader`: sets the regions that are preferred as Raft leader.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::PreferenceRequest;
-use cryptorun_view::exit::Exit;
 
 #[derive(Clone, Debug, Args)]
 pub struct PreferLeader {
@@ -22,7 +19,7 @@ pub struct PreferLeader {
 pub async fn run(args: PreferLeader, context: &mut Context) -> CommandResult {
     let body =
         PreferenceRequest { regions: args.regions.iter().map(ToString::to_string).collect() };
-    let accepted = context.client.change(Method::Post, "/v1/cluster/preference", &body).await?;
+    let accepted = context.post("/v1/cluster/preference", &body).await?;
     context.show(&accepted, |_, _| match body.regions.is_empty() {
         true => "no region is preferred\n".to_owned(),
         false => format!("preferred: {}\n", body.regions.join(", ")),

@@ -4,12 +4,9 @@
 //! log of the most advanced one. It changes no node; `cluster restore` creates the new cluster from the backup.
 
 use super::backup;
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::wire::{Backup, ClusterStatus, NodeStatus};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::NONE;
 use cryptorun_view::terminal::TerminalInfo;
@@ -52,7 +49,7 @@ pub async fn run(args: Recover, context: &mut Context) -> CommandResult {
     context.screen.result(&table(&statuses, &context.screen.terminal))?;
     let Some(best) = best else {
         return Err(Failure::usage_hint(
-            "no node of an initialized cluster responds".to_owned(),
+            "no node of an initialized cluster responds",
             "start one that still has its disk, or restore the last backup: cryptorun cluster restore",
         ));
     };
@@ -64,7 +61,7 @@ pub async fn run(args: Recover, context: &mut Context) -> CommandResult {
     };
     if !args.yes && !context.screen.confirm("are the unreachable nodes stopped permanently?") {
         return Err(Failure::usage_hint(
-            "not confirmed; nothing was written".to_owned(),
+            "not confirmed; nothing was written",
             "in a script, confirm with --yes",
         ));
     }
@@ -120,22 +117,20 @@ fn explain(best: &NodeStatus) -> String {
 }
 
 fn table(statuses: &[EndpointStatus], facts: &TerminalInfo) -> String {
-    let mut table = Table::default();
-    for title in ["ENDPOINT", "NODE", "REGION", "APPLIED", "LAST IN LOG", "WITHOUT QUORUM"] {
-        table = table.column(title);
-    }
-    table = table.text_column("CAUSE");
+    let mut table =
+        Table::new(&["ENDPOINT", "NODE", "REGION", "APPLIED", "LAST IN LOG", "WITHOUT QUORUM"])
+            .text_column("CAUSE");
     for one in statuses {
         let field =
             |show: fn(&NodeStatus) -> String| one.standing.as_ref().map_or(NONE.to_owned(), show);
-        table.row(vec![
-            one.endpoint.clone().into(),
-            field(|s| s.node.to_string()).into(),
-            field(|s| s.region.to_string()).into(),
-            field(|s| s.applied.to_string()).into(),
-            field(|s| format!("{} of term {}", s.last, s.last_term)).into(),
-            field(|s| s.quorum_lost.map_or(NONE.to_owned(), |span| span.to_string())).into(),
-            one.cause.clone().unwrap_or_default().into(),
+        table.row(&[
+            &one.endpoint,
+            &field(|s| s.node.to_string()),
+            &field(|s| s.region.to_string()),
+            &field(|s| s.applied.to_string()),
+            &field(|s| format!("{} of term {}", s.last, s.last_term)),
+            &field(|s| s.quorum_lost.map_or(NONE.to_owned(), |span| span.to_string())),
+            &one.cause.clone().unwrap_or_default(),
         ]);
     }
     table.draw(facts)

@@ -1,10 +1,8 @@
 //! `cluster remove`: removes a node from the cluster permanently.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_view::exit::Exit;
 use std::time::Duration;
 
 /// Request timeout. Allows for two commits and for finding the leader.

@@ -1,13 +1,10 @@
 //! `cluster replace`: replaces a lost or wiped node with a new one that has an empty disk.
 
 use super::add::REQUEST_TIMEOUT;
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::wire::{AddMemberRequest, NodeSeen};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 
 #[derive(Clone, Debug, Args)]
 pub struct Replace {

@@ -1,8 +1,7 @@
 //! `cluster restore`: creates a cluster from a backup, through any one of the new nodes.
 
 use super::backup::file;
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::audit::AuditEntry;
@@ -10,8 +9,6 @@ use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::restore::NodeAddress;
 use cryptorun_core::model::users::more_people;
 use cryptorun_core::wire::{Accepted, RestoreFinishRequest, RestorePartRequest, RestoreRequest};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -47,12 +44,8 @@ pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
         whole.audit.len()
     ));
     let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
-    let request = RestoreRequest {
-        backup,
-        expect: args.expect,
-        begin: header.begin,
-        seats: args.seats.clone(),
-    };
+    let (expect, begin, seats) = (args.expect, header.begin, args.seats.clone());
+    let request = RestoreRequest { backup, expect, begin, seats };
     let begun = client.change(Method::Post, "/v1/cluster/restore", &request).await?;
     let next = next_part(&begun)?;
     let parts = parts(whole.audit, whole.records);
@@ -85,7 +78,7 @@ fn next_part(begun: &Accepted) -> Result<u32, Failure> {
     match begun.outcome {
         Outcome::Restoring { next } => Ok(next),
         _ => Err(Failure::usage_hint(
-            "unexpected response to the start of the restore".to_owned(),
+            "unexpected response to the start of the restore",
             "check the nodes' versions: cryptorun cluster nodes",
         )),
     }
@@ -119,9 +112,12 @@ fn parts(audit: Vec<AuditEntry>, records: Vec<String>) -> Vec<Part> {
     parts
 }
 
-fn parse_node_address(text: &str) -> Result<NodeAddress, String> {
-    let wrong =
-        || format!("'{text}' is not REGION=N,RAFT,API, as us-west-2=4,10.0.0.4:7401,10.0.0.4:7400");
+fn parse_node_address(text: &str) -> Result<NodeAddress, Failure> {
+    let wrong = || {
+        Failure::usage(format!(
+            "'{text}' is not REGION=N,RAFT,API, as us-west-2=4,10.0.0.4:7401,10.0.0.4:7400"
+        ))
+    };
     let (region, rest) = text.split_once('=').ok_or_else(wrong)?;
     let [node, raft, api] = rest.split(',').collect::<Vec<_>>()[..] else { return Err(wrong()) };
     Ok(NodeAddress {
@@ -150,9 +146,7 @@ mod tests {
     fn parses_node_address_argument() {
         let address = parse_node_address("us-west-2=4,h:1,h:2").unwrap();
         assert_eq!((address.region.as_str(), address.node), ("us-west-2", 4));
-        assert!(
-            super::parse_node_address("us-west-2").is_err()
-                && super::parse_node_address("us-west-2=x,h:1,h:2").is_err()
-        );
+        assert!(parse_node_address("us-west-2").is_err());
+        assert!(parse_node_address("us-west-2=x,h:1,h:2").is_err());
     }
 }

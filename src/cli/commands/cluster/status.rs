@@ -1,10 +1,8 @@
 //! `cluster status`: shows the members, the leader and each member's replication progress.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::wire::ClusterStatus;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::status::read_at;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{NONE, or_none};
@@ -46,22 +44,19 @@ fn table(status: &ClusterStatus, facts: &TerminalInfo) -> String {
         status.config_version
     ));
     text.push_str(&format!("state {} at {}\n\n", status.state_hash.short(), status.at.index));
-    let mut table = Table::default();
-    for title in ["NODE", "REGION", "ROLE", "ON DISK", "ANSWERED"] {
-        table = table.column(title);
-    }
+    let mut table = Table::new(&["NODE", "REGION", "ROLE", "ON DISK", "ANSWERED"]);
     for member in &status.members {
         let role = match (member.leader, member.voter) {
             (true, _) => "leader",
             (false, true) => "voter",
             (false, false) => "learner",
         };
-        table.row(vec![
-            member.node.into(),
-            member.region.to_string().into(),
-            role.into(),
-            or_none(member.matched).into(),
-            member.answered.map_or(NONE.to_owned(), |ago| format!("{ago} ago")).into(),
+        table.row(&[
+            &member.node,
+            &member.region,
+            &role,
+            &or_none(member.matched),
+            &member.answered.map_or(NONE.to_owned(), |ago| format!("{ago} ago")),
         ]);
     }
     text + &table.draw(facts)

@@ -1,12 +1,9 @@
 //! `cluster transfer-leader`: moves Raft leadership without waiting for an election timeout, e.g. before maintenance.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::TransferRequest;
-use cryptorun_view::exit::Exit;
 
 #[derive(Clone, Debug, Args)]
 pub struct TransferLeader {
@@ -17,8 +14,7 @@ pub struct TransferLeader {
 
 pub async fn run(args: TransferLeader, context: &mut Context) -> CommandResult {
     let body = TransferRequest { to: args.to.to_string() };
-    let accepted =
-        context.client.change(Method::Post, "/v1/cluster/transfer-leader", &body).await?;
+    let accepted = context.post("/v1/cluster/transfer-leader", &body).await?;
     context.show(&accepted, |_, _| {
         format!("leadership moves to {}\ncheck with: cryptorun cluster status\n", args.to)
     })?;

@@ -1,13 +1,10 @@
 //! `cluster upgrade`: shows the progress of an upgrade, or finalizes it.
 
 use super::nodes;
-use crate::CommandResult;
 use crate::commands::replication::rules;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::wire::{ClusterStatus, NodeSeen, RuleAsked, RuleRequest, Versions};
-use cryptorun_view::exit::Exit;
 
 #[derive(Clone, Debug, Args)]
 pub struct Upgrade {
@@ -37,11 +34,7 @@ pub async fn run(args: Upgrade, context: &mut Context) -> CommandResult {
         return Ok(Exit::Done);
     }
     let request = RuleRequest { change: RuleAsked::ClusterVersion { to }, reason: args.reason };
-    let accepted = context.client.change(Method::Post, "/v1/rules", &request).await?;
-    let (id, missing) = rules::id_and_missing_approvals(&accepted)?;
-    let what = format!("finish the upgrade to cluster version {to}");
-    context.show(&accepted, |_, _| rules::requested_message(id, missing, &what))?;
-    Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
+    rules::request(request, &format!("finish the upgrade to cluster version {to}"), context).await
 }
 
 fn supports(node: &NodeSeen, version: u32) -> bool {

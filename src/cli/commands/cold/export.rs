@@ -1,15 +1,12 @@
 //! `cold export`: writes trades or candles to a CSV or Parquet file.
 
-use crate::CommandResult;
 use crate::commands::selection::{CopyArgs, SourceArgs, time_params};
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::args::past_time;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use futures_util::StreamExt;
 use indicatif::{HumanBytes, ProgressBar};
 use std::io::{self, Write};
@@ -66,11 +63,8 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     let rows = args
         .interval
         .map_or("trades?".to_owned(), |it| format!("candles?interval={}&", it.as_str()));
-    let times = time_params([
-        ("since", args.since.or(Some(WallTime(0)))),
-        ("until", args.until),
-        ("at", args.at),
-    ]);
+    let since = args.since.or(Some(WallTime(0)));
+    let times = time_params([("since", since), ("until", args.until), ("at", args.at)]);
     let mut chunks = worker
         .download(&format!("/v1/data/{rows}{group}{}{times}&format={format}", args.sources.query()))
         .await?;
@@ -79,12 +73,11 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     let (bar, mut written) =
         (if shows_progress { ProgressBar::new_spinner() } else { ProgressBar::hidden() }, 0);
     while let Some(chunk) = chunks.next().await {
-        let chunk = chunk.map_err(|cause| Failure::Check {
-            message: format!("the export is incomplete, after {}: {cause}", HumanBytes(written)),
-            hint: Some(
-                "the worker's log has the cause; run it again, or use another copy with --region"
-                    .to_owned(),
-            ),
+        let chunk = chunk.map_err(|cause| {
+            Failure::check_hint(
+                format!("the export is incomplete, after {}: {cause}", HumanBytes(written)),
+                "the worker's log has the cause; run it again, or use another copy with --region",
+            )
         })?;
         match &mut file {
             Some(file) => file.write(&chunk).map_err(cannot_write)?,
@@ -96,11 +89,8 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     bar.finish_and_clear();
     if let Some((file, path)) = file.zip(out) {
         file.finish(path).map_err(cannot_write)?;
-        context.screen.print_stderr(format_args!(
-            "wrote {} to {}",
-            HumanBytes(written),
-            path.display()
-        ));
+        let size = HumanBytes(written);
+        context.screen.print_stderr(format_args!("wrote {size} to {}", path.display()));
     }
     Ok(Exit::Done)
 }

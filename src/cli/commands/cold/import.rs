@@ -10,8 +10,7 @@ mod writer;
 pub use writer::ColdHolderClient;
 
 use super::scope;
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_archive::import::ImportOptions;
@@ -26,8 +25,6 @@ use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::random::{OsRandom, Random};
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use indicatif::{ProgressBar, ProgressStyle};
 use reading::{FileReport, InputFilter, ValidatedInput, check, send};
 use serde::Serialize;
@@ -95,11 +92,11 @@ pub struct Import {
     group: String,
 }
 
-fn separator(text: &str) -> Result<u8, String> {
+fn separator(text: &str) -> Result<u8, Failure> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [sign] if !sign.is_ascii_alphanumeric() => Ok(*sign),
-        _ => Err("write one character, or tab".to_owned()),
+        _ => Err(Failure::usage("write one character, or tab")),
     }
 }
 
@@ -184,12 +181,8 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
     context.client.changed().fetch_or(id.is_some(), Ordering::Relaxed);
     // What was read and stored is shown even if the rest failed.
     if result.is_ok() || args.dry_run || !sources.is_empty() {
-        let report = Report {
-            dry_run: args.dry_run,
-            id: id.clone(),
-            files,
-            sources: sources.into_values().collect(),
-        };
+        let sources = sources.into_values().collect();
+        let report = Report { dry_run: args.dry_run, id: id.clone(), files, sources };
         context.show(&report, summary::report)?;
     }
     if let (Err(_), Some(id)) = (&result, id) {
@@ -201,22 +194,14 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
 }
 
 fn parameters(args: &Import, id: &str) -> String {
-    let names = args
-        .files
-        .iter()
-        .take(MAX_LISTED_FILES)
-        .map(|it| it.file_name().unwrap_or_default().to_string_lossy());
-    let more = args
-        .files
-        .len()
-        .checked_sub(MAX_LISTED_FILES + 1)
-        .map(|more| format!("{} more", more + 1).into());
+    let names = args.files.iter().take(MAX_LISTED_FILES);
+    let names = names.map(|it| it.file_name().unwrap_or_default().to_string_lossy());
+    let unlisted = args.files.len().saturating_sub(MAX_LISTED_FILES);
+    let more = (unlisted > 0).then(|| format!("{unlisted} more").into());
     let name = query(&names.chain(more).collect::<Vec<_>>().join(", "));
     let flags = [("&skip_conflicts=true", args.skip_conflicts), ("&dry_run=true", args.dry_run)];
-    format!(
-        "&id={id}&name={name}{}",
-        flags.iter().filter(|it| it.1).map(|it| it.0).collect::<String>()
-    )
+    let flags: String = flags.iter().filter(|it| it.1).map(|it| it.0).collect();
+    format!("&id={id}&name={name}{flags}")
 }
 
 /// Sends a file's rows in batches.
@@ -245,10 +230,7 @@ async fn import(
             }
         }
     }
-    join_with_progress(read, &bar, &done)
-        .await
-        .map_err(|_| damaged_file_error(&path))?
-        .map_err(Failure::usage)
+    join_with_progress(read, &bar, &done).await.map_err(|_| damaged_file_error(&path))?
 }
 
 fn add_counts(all: &mut ImportedRows, more: &ImportedRows) {

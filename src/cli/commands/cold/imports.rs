@@ -1,16 +1,13 @@
 //! `cold imports` and `cold revert`: list and undo imports.
 
 use super::import::ColdHolderClient;
-use crate::CommandResult;
-use crate::invocation::Context;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_archive::import::batch::parse_import_id;
 use cryptorun_archive::responses::ImportStatus;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::format_time;
 
@@ -83,9 +80,9 @@ fn table(imports: &[ImportStatus], screen: &Screen) -> String {
     if imports.is_empty() {
         return "no imports\n".to_owned();
     }
-    let table =
-        ["ID", "AT", "BY", "STATE", "TRADES"].into_iter().fold(Table::default(), Table::column);
-    let mut table = table.text_column("SOURCES").text_column("FILES");
+    let mut table = Table::new(&["ID", "AT", "BY", "STATE", "TRADES"])
+        .text_column("SOURCES")
+        .text_column("FILES");
     for it in imports {
         let sources = match it.rows.keys().collect::<Vec<_>>()[..] {
             [only] => only.clone(),
@@ -95,15 +92,7 @@ fn table(imports: &[ImportStatus], screen: &Screen) -> String {
         let state =
             it.reverted_by.as_ref().map_or(it.state.clone(), |by| format!("{} by {by}", it.state));
         let trades: u64 = it.rows.values().sum();
-        table.row(vec![
-            (&it.id).into(),
-            format_time(it.at).into(),
-            (&it.by).into(),
-            state.into(),
-            trades.into(),
-            sources.into(),
-            (&it.name).into(),
-        ]);
+        table.row(&[&it.id, &format_time(it.at), &it.by, &state, &trades, &sources, &it.name]);
     }
     table.draw(&screen.terminal)
 }

@@ -1,12 +1,10 @@
 //! `cold rollback`: discards table versions that are newer than a worker's restored state.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::commands::warm::find_worker;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Args)]
@@ -24,23 +22,17 @@ pub struct Rollback {
 
 pub async fn run(args: Rollback, context: &mut Context) -> CommandResult {
     let (worker, scope) =
-        crate::commands::warm::find_worker(&super::scope(&args.group), Some(&args.region), context)
-            .await?;
-    let (worker, path) = (
-        context.client.at(&worker),
-        format!("/v1/cold/rollback?scope={}", query(&scope.to_string())),
-    );
+        find_worker(&super::scope(&args.group), Some(&args.region), context).await?;
+    let worker = context.client.at(&worker);
+    let path = format!("/v1/cold/rollback?scope={}", query(&scope.to_string()));
     let mut versions: BTreeMap<String, u64> =
         worker.ask(&format!("{path}&dry_run=true"), &()).await?;
     if !versions.is_empty() {
         let what = describe(&versions);
         if !args.yes && !context.screen.terminal.interactive {
-            let hint = "another region's newer state makes this unnecessary: cryptorun data checks"
-                .to_owned();
-            return Err(Failure::usage_hint(
-                format!("discarding {what} in a script needs --yes"),
-                hint,
-            ));
+            let hint = "another region's newer state makes this unnecessary: cryptorun data checks";
+            let message = format!("discarding {what} in a script needs --yes");
+            return Err(Failure::usage_hint(message, hint));
         }
         if !args.yes && !context.screen.confirm(&format!("discard {what}?")) {
             context.screen.print_stderr("nothing was changed");

@@ -1,10 +1,8 @@
 //! `config apply`: submits the changes in a file for approval.
 
 use super::{diff_file, request_edits};
-use crate::CommandResult;
-use crate::invocation::{Context, Host};
+use crate::{CommandResult, Context, Exit, Host};
 use clap::Args;
-use cryptorun_view::exit::Exit;
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]

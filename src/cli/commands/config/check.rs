@@ -1,13 +1,12 @@
 //! `config check`: validates settings files and reports all problems at once.
 
-use crate::CommandResult;
 use crate::commands::doctor::FindingLevel;
 use crate::invocation::Host;
 use crate::output::screen::Screen;
+use crate::{CommandResult, Exit};
 use clap::Args;
 use cryptorun_platform::settings::SettingsError;
 use cryptorun_view::args::Format;
-use cryptorun_view::exit::Exit;
 use serde::Serialize;
 use std::error::Error;
 use std::path::PathBuf;
@@ -86,19 +85,10 @@ pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> Com
         for line in overrides.iter().chain(&notes) {
             text.push_str(&format!("  note: {line}\n"));
         }
-        all.push(FileResult {
-            path: shown,
-            ok: problems.is_empty(),
-            kind,
-            problems,
-            overrides,
-            notes,
-        });
+        let ok = problems.is_empty();
+        all.push(FileResult { path: shown, ok, kind, problems, overrides, notes });
     }
-    match format {
-        Format::Table => screen.result(&text)?,
-        _ => crate::invocation::show(format, screen, &all, |_, _| String::new())?,
-    }
+    crate::invocation::show(format, screen, &all, |_, _| text)?;
     Ok(match (unreadable, all.iter().all(|file| file.ok)) {
         (true, _) => Exit::Usage,
         (false, true) => Exit::Done,

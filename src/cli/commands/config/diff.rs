@@ -1,11 +1,9 @@
 //! `config diff`: compares a file with the replicated configuration.
 
 use super::{diff_file, format_edits};
-use crate::CommandResult;
-use crate::invocation::{Context, Host};
+use crate::{CommandResult, Context, Exit, Host};
 use clap::Args;
 use cryptorun_core::model::config::edit::Edit;
-use cryptorun_view::exit::Exit;
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]

@@ -1,13 +1,10 @@
 //! `config explain`: shows the timers that follow the loss of a scope's holder, in the order in which they expire.
 
 use super::fetch;
-use crate::CommandResult;
-use crate::invocation::{Context, Host};
+use crate::{CommandResult, Context, Exit, Failure, Host};
 use clap::Args;
 use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_view::args::ScopeArgs;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::failure::settings_failure;
 use std::path::PathBuf;
 

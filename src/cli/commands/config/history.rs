@@ -1,11 +1,9 @@
 //! `config history`: lists configuration changes and their approvers.
 
 use super::format_edits;
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use cryptorun_core::model::rules::{Change, State};
 use cryptorun_core::wire::RuleStatus;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::text::format_time;
 
 pub async fn run(context: &mut Context) -> CommandResult {
@@ -28,11 +26,6 @@ fn format_change(RuleStatus { rule, .. }: &RuleStatus) -> String {
         State::Ended(outcome) => (outcome.to_string(), rule.ended.unwrap_or(rule.opened)),
     };
     let reason = rule.reason.as_deref().unwrap_or("no reason given");
-    let head = format!(
-        "{} {} {state} · {}: {reason}\n",
-        rule.id,
-        format_time(at.wall),
-        approvers.join(", ")
-    );
-    head + &format_edits(&edits)
+    let (id, at, approvers) = (rule.id, format_time(at.wall), approvers.join(", "));
+    format!("{id} {at} {state} · {approvers}: {reason}\n{}", format_edits(&edits))
 }

@@ -1,13 +1,11 @@
 //! `config revert`: submits the inverse of an applied configuration change for approval.
 
 use super::request_edits;
-use crate::CommandResult;
 use crate::commands::replication::rules;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Failure};
 use clap::Args;
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::rules::{Change, Outcome, RuleId, State};
-use cryptorun_view::failure::Failure;
 
 #[derive(Clone, Debug, Args)]
 pub struct Revert {

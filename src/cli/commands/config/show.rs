@@ -1,9 +1,7 @@
 //! `config show`: prints the replicated configuration in the format of `cluster.yaml`.
 
 use super::fetch;
-use crate::CommandResult;
-use crate::invocation::{Context, Host};
-use cryptorun_view::exit::Exit;
+use crate::{CommandResult, Context, Exit, Host};
 
 pub async fn run(host: &Host, context: &mut Context) -> CommandResult {
     let config = fetch(context).await?.redacted();

@@ -1,11 +1,9 @@
 //! `data checks`: the latest validation results of every copy.
 
 use super::RegionArgs;
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::wire::ScopeChecks;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::workers::query_members;
 
@@ -14,27 +12,16 @@ pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
         query_members::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), &context.client)
             .await?;
     context.show(&answers.rows, |copies, screen| {
-        let mut table = Table::default()
-            .column("REGION")
-            .column("SCOPE")
-            .column("RESULT")
-            .text_column("CHECKS");
+        let mut table = Table::new(&["REGION", "SCOPE", "RESULT"]).text_column("CHECKS");
         for copy in copies {
             let mut row = |result: Cell, checks: String| {
-                table.row(vec![
-                    copy.region.to_string().into(),
-                    copy.scope.to_string().into(),
-                    result,
-                    checks.into(),
-                ]);
+                table.row(&[&copy.region, &copy.scope, &result, &checks]);
             };
             let (passed, others): (Vec<_>, Vec<_>) =
                 copy.checks.iter().partition(|it| it.verdict == Verdict::Yes);
             if !passed.is_empty() {
-                row(
-                    "pass".into(),
-                    passed.iter().map(|it| it.check.as_str()).collect::<Vec<_>>().join(", "),
-                );
+                let names: Vec<_> = passed.iter().map(|it| it.check.as_str()).collect();
+                row("pass".into(), names.join(", "));
             }
             for other in others {
                 let result = match other.verdict {

@@ -1,10 +1,8 @@
 //! `data conflicts`: trades for which two regions had different values.
 
 use super::RegionArgs;
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use cryptorun_core::wire::{HotTrade, TradeConflict};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::workers::query_members;
 
@@ -18,22 +16,12 @@ pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
         if conflicts.is_empty() {
             return "no conflicts\n".to_owned();
         }
-        let mut table = Table::default();
-        for title in ["VENUE", "SYMBOL", "ID", "KEPT", "OTHER", "DECIDED BY"] {
-            table = table.column(title);
-        }
+        let mut table = Table::new(&["VENUE", "SYMBOL", "ID", "KEPT", "OTHER", "DECIDED BY"]);
         let trade =
             |it: &HotTrade| format!("{} {} at {}, {}", it.taker, it.quantity, it.price, it.at);
         for it in conflicts {
-            let (kept, other) = (trade(&it.kept).into(), trade(&it.other).into());
-            table.row(vec![
-                (&it.venue).into(),
-                (&it.symbol).into(),
-                it.kept.id.into(),
-                kept,
-                other,
-                (&it.decided_by).into(),
-            ]);
+            let (kept, other) = (trade(&it.kept), trade(&it.other));
+            table.row(&[&it.venue, &it.symbol, &it.kept.id, &kept, &other, &it.decided_by]);
         }
         table.draw(&screen.terminal)
     })?;

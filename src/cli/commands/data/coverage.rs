@@ -1,17 +1,14 @@
 //! `data coverage`: which trades each region and tier holds, by venue and symbol.
 
 use super::RegionArgs;
-use crate::CommandResult;
 use crate::commands::hot::gaps::format_missing_ids;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{NONE, format_time};
+use cryptorun_view::render::text::{format_time, or_none};
 use cryptorun_view::terminal::TerminalInfo;
 use cryptorun_view::workers::query_members;
 use std::collections::BTreeMap;
@@ -44,12 +41,9 @@ pub struct Coverage {
 }
 
 pub async fn run(args: Coverage, context: &mut Context) -> CommandResult {
-    let mut answers = query_members::<SourceCoverage>(
-        "/v1/data/coverage",
-        args.which.region.as_ref(),
-        &context.client,
-    )
-    .await?;
+    let region = args.which.region.as_ref();
+    let mut answers =
+        query_members::<SourceCoverage>("/v1/data/coverage", region, &context.client).await?;
     let now = answers.rows.iter().map(|row| row.confirmed_to).max().unwrap_or_default();
     answers.rows.retain(|row| {
         args.symbol.as_ref().is_none_or(|symbol| symbol.as_str() == row.symbol)
@@ -57,11 +51,8 @@ pub async fn run(args: Coverage, context: &mut Context) -> CommandResult {
     });
     if answers.rows.is_empty() {
         answers.require_all()?;
-        let hint = "list what is followed: cryptorun data coverage --all".to_owned();
-        return Err(Failure::usage_hint(
-            "no worker follows such a symbol and venue".to_owned(),
-            hint,
-        ));
+        let hint = "list what is followed: cryptorun data coverage --all";
+        return Err(Failure::usage_hint("no worker follows such a symbol and venue", hint));
     }
     let lists_all = args.all || args.symbol.is_some();
     context.show(&answers.rows, |rows, screen| {
@@ -91,20 +82,15 @@ fn summary(rows: &[SourceCoverage], facts: &TerminalInfo) -> String {
     for row in rows {
         *scopes.entry((&row.region, &row.scope)).or_default().entry(row.state).or_default() += 1;
     }
-    let mut table = Table::default();
-    for title in ["REGION", "SCOPE", "COMPLETE", "QUIET", "REPAIRING", "LOST", "UNKNOWN"] {
-        table = table.column(title);
-    }
+    let mut table =
+        Table::new(&["REGION", "SCOPE", "COMPLETE", "QUIET", "REPAIRING", "LOST", "UNKNOWN"]);
     for ((region, scope), counts) in scopes {
         let count = |state| {
             counts.get(&state).map_or(Cell::from(0_u64), |count| Cell::toned(count, tone(state)))
         };
-        table.row(
-            [region.to_string().into(), scope.to_string().into()]
-                .into_iter()
-                .chain(STATES.map(count))
-                .collect(),
-        );
+        let mut row = vec![region.into(), scope.into()];
+        row.extend(STATES.map(count));
+        table.push(row);
     }
     table.draw(facts)
 }
@@ -115,8 +101,7 @@ fn details(rows: &[SourceCoverage], lists_all: bool, facts: &TerminalInfo) -> St
     if listed.is_empty() {
         return String::new();
     }
-    let mut table = Table::default();
-    for title in [
+    let mut table = Table::new(&[
         "REGION",
         "SCOPE",
         "VENUE",
@@ -126,29 +111,25 @@ fn details(rows: &[SourceCoverage], lists_all: bool, facts: &TerminalInfo) -> St
         "LOST",
         "BETWEEN",
         "CONFIRMED TO",
-    ] {
-        table = table.column(title);
-    }
+    ]);
     for row in listed {
         let ids = |spans: &[cryptorun_core::wire::MissingTrades]| {
             format_missing_ids(&spans.iter().map(|it| it.ids).collect::<Vec<IdSpan>>())
         };
         let all = || row.holes.iter().chain(&row.lost);
         let between = all().map(|it| it.from).min().zip(all().map(|it| it.to).max());
-        table.row(vec![
-            row.region.to_string().into(),
-            row.scope.to_string().into(),
-            (&row.venue).into(),
-            (&row.symbol).into(),
-            Cell::toned(row.state, tone(row.state)),
-            ids(&row.holes).into(),
-            ids(&row.lost).into(),
-            between
-                .map_or(NONE.to_owned(), |(from, to)| {
-                    format!("{} and {}", format_time(from), format_time(to))
-                })
-                .into(),
-            format_time(row.confirmed_to).into(),
+        let between =
+            between.map(|(from, to)| format!("{} and {}", format_time(from), format_time(to)));
+        table.row(&[
+            &row.region,
+            &row.scope,
+            &row.venue,
+            &row.symbol,
+            &Cell::toned(row.state, tone(row.state)),
+            &ids(&row.holes),
+            &ids(&row.lost),
+            &or_none(between),
+            &format_time(row.confirmed_to),
         ]);
     }
     format!("\n{}", table.draw(facts))

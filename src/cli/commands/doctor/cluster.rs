@@ -2,13 +2,12 @@
 
 use super::{Finding, FindingBuilder};
 use crate::commands::cluster::certs;
-use crate::invocation::Context;
+use crate::{Context, Failure};
 use cryptorun_core::wire::{
     HotFeed, HotFeedState, NodeSeen, NodeStatus, RegionStatus, SessionStatus, Status, WhoAmI,
 };
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_view::client::Client;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::status::problems;
 use futures_util::future::join_all;
 
@@ -29,17 +28,13 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
         Ok(node) if node.cluster.is_some() => {}
         _ if client.get::<Status>("/v1/status").await.is_ok() => {}
         Err(failure @ Failure::Refused(_)) => {
-            findings.push(cluster.fail(
-                cause(&failure),
-                "ask an admin for the reader role, or run: cryptorun cluster init",
-            ));
+            let fix = "ask an admin for the reader role, or run: cryptorun cluster init";
+            findings.push(cluster.fail(cause(&failure), fix));
             return findings;
         }
         _ => {
-            findings.push(cluster.fail(
-                "the cluster is not initialized",
-                "run: cryptorun cluster init --config FILE",
-            ));
+            let fix = "run: cryptorun cluster init --config FILE";
+            findings.push(cluster.fail("the cluster is not initialized", fix));
             return findings;
         }
     }
@@ -53,19 +48,14 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
 
 async fn check_endpoint(node: Client) -> Vec<Finding> {
     let (address, sent) = (node.endpoints().concat(), SystemClock.wall());
+    let endpoint = FindingBuilder::new("endpoint", &address);
     match node.get::<WhoAmI>("/v1/whoami").await {
         Ok(me) => {
-            let clock = me.wall.map(|wall| {
-                FindingBuilder::new("clock", &address).clock(wall, (sent, SystemClock.wall()))
-            });
-            [FindingBuilder::new("endpoint", &address).ok("accepts your certificate")]
-                .into_iter()
-                .chain(clock)
-                .collect()
+            let clock = FindingBuilder::new("clock", &address);
+            let clock = me.wall.map(|wall| clock.clock(wall, (sent, SystemClock.wall())));
+            [endpoint.ok("accepts your certificate")].into_iter().chain(clock).collect()
         }
-        Err(failure) => vec![
-            FindingBuilder::new("endpoint", &address).fail(cause(&failure), CHECK_SERVICE_HINT),
-        ],
+        Err(failure) => vec![endpoint.fail(cause(&failure), CHECK_SERVICE_HINT)],
     }
 }
 
@@ -75,21 +65,15 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
         findings.push(check_node(&node));
         let probe = FindingBuilder::new("notify", format!("node {} in {}", node.node, node.region));
         let fix = "give that node's user the file or program; then run: cryptorun notify test";
-        findings.extend(
-            node.standing
-                .iter()
-                .flat_map(|it| &it.unusable_drivers)
-                .map(|why| probe.fail(why, fix)),
-        );
+        let unusable = node.standing.iter().flat_map(|it| &it.unusable_drivers);
+        findings.extend(unusable.map(|cause| probe.fail(cause, fix)));
     }
     let sessions: Vec<SessionStatus> = client.get("/v1/sessions").await?;
     for RegionStatus { region, .. } in client.get::<Vec<RegionStatus>>("/v1/regions").await? {
         let own: Vec<_> = sessions.iter().filter(|it| it.region == region && !it.barred).collect();
         if own.is_empty() {
-            findings.push(
-                FindingBuilder::new("worker", &region)
-                    .fail("no worker has a session", CHECK_SERVICE_HINT),
-            );
+            let probe = FindingBuilder::new("worker", &region);
+            findings.push(probe.fail("no worker has a session", CHECK_SERVICE_HINT));
         }
         for session in own {
             let probe =
@@ -152,12 +136,9 @@ fn check_feed(feed: &HotFeed) -> Vec<Finding> {
             probe.warn(why, "see: cryptorun hot feeds")
         }
     };
-    let pairs = feed.set_aside.iter().map(|pair| {
-        probe.warn(
-            format!("{}: {}", pair.symbol, pair.reason),
-            "check the symbol: cryptorun hot pairs",
-        )
-    });
+    let fix = "check the symbol: cryptorun hot pairs";
+    let pairs =
+        feed.set_aside.iter().map(|it| probe.warn(format!("{}: {}", it.symbol, it.reason), fix));
     [state].into_iter().chain(pairs).collect()
 }
 

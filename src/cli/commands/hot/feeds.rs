@@ -1,13 +1,11 @@
 //! `hot feeds`: the state of each venue in each region, and the pairs that are set aside.
 
-use crate::CommandResult;
 use crate::commands::copies::each_region;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotFeed, HotFeedState};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::{NONE, list};
 use std::collections::BTreeMap;
@@ -22,7 +20,7 @@ pub struct Feeds {
 pub async fn run(args: Feeds, context: &mut Context) -> CommandResult {
     let mut feeds: Vec<HotFeed> = Vec::new();
     for workers in each_region(args.region.as_ref(), context).await?.responding {
-        feeds.extend(workers.query_all(async |worker| worker.get("/v1/hot/feeds").await).await?);
+        feeds.extend(workers.get::<HotFeed>("/v1/hot/feeds").await?);
     }
     feeds.sort_by(|a, b| (&a.venue, &a.region).cmp(&(&b.venue, &b.region)));
     context.show(&feeds, |feeds, screen| {
@@ -36,11 +34,8 @@ pub async fn run(args: Feeds, context: &mut Context) -> CommandResult {
 }
 
 fn venues(feeds: &[HotFeed]) -> Table {
-    let mut table = Table::default();
-    for title in ["VENUE", "REGION", "STATE", "PAIRS", "SET ASIDE"] {
-        table = table.column(title);
-    }
-    table = table.text_column("NOTE");
+    let mut table =
+        Table::new(&["VENUE", "REGION", "STATE", "PAIRS", "SET ASIDE"]).text_column("NOTE");
     for feed in feeds {
         let tone = match feed.state {
             HotFeedState::Live | HotFeedState::NotConnected => Tone::Plain,
@@ -49,13 +44,13 @@ fn venues(feeds: &[HotFeed]) -> Table {
         let paused = (feed.rest_paused > Millis::ZERO)
             .then(|| format!("rate limited: REST requests resume in {}", feed.rest_paused));
         let notes: Vec<String> = feed.why.clone().into_iter().chain(paused).collect();
-        table.row(vec![
-            (&feed.venue).into(),
-            feed.region.to_string().into(),
-            Cell::toned(feed.state, tone),
-            feed.pairs.to_string().into(),
-            feed.set_aside.len().to_string().into(),
-            if notes.is_empty() { NONE.into() } else { notes.join("; ").into() },
+        table.row(&[
+            &feed.venue,
+            &feed.region,
+            &Cell::toned(feed.state, tone),
+            &feed.pairs,
+            &feed.set_aside.len(),
+            &if notes.is_empty() { NONE.to_owned() } else { notes.join("; ") },
         ]);
     }
     table
@@ -70,19 +65,9 @@ fn set_aside(feeds: &[HotFeed]) -> Table {
             pairs.entry(key).or_default().push(&feed.region);
         }
     }
-    let mut table = Table::default();
-    for title in ["VENUE", "SYMBOL", "CAUSE", "REGIONS"] {
-        table = table.column(title);
-    }
-    table = table.text_column("REASON");
+    let mut table = Table::new(&["VENUE", "SYMBOL", "CAUSE", "REGIONS"]).text_column("REASON");
     for ((venue, symbol, cause, reason), regions) in pairs {
-        table.row(vec![
-            venue.into(),
-            symbol.into(),
-            cause.into(),
-            list(regions).into(),
-            reason.into(),
-        ]);
+        table.row(&[&venue, &symbol, &cause, &list(regions), &reason]);
     }
     table
 }

@@ -1,13 +1,11 @@
 //! `hot gaps`: shows up to when each region's trades are complete, and which trade ids are missing.
 
-use crate::CommandResult;
 use crate::commands::copies::{ProbedRegions, each_region};
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{HotStream, IdSpan};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::{format_time, list, or_none};
 use cryptorun_view::workers::RegionResponses;
@@ -27,24 +25,21 @@ pub async fn run(args: Gaps, context: &mut Context) -> CommandResult {
     let ProbedRegions { responding, unavailable } =
         each_region(args.region.as_ref(), context).await?;
     for workers in responding {
-        streams
-            .extend(workers.query_all(async |worker| worker.get("/v1/hot/streams").await).await?);
+        streams.extend(workers.get::<HotStream>("/v1/hot/streams").await?);
     }
     context.show(&streams, |streams, screen| {
-        let mut table = Table::default();
-        for title in ["REGION", "VENUE", "SYMBOL", "LAST", "COMPLETE TO", "MISSING"] {
-            table = table.column(title);
-        }
+        let mut table =
+            Table::new(&["REGION", "VENUE", "SYMBOL", "LAST", "COMPLETE TO", "MISSING"]);
         for stream in streams {
             let missing = format_missing_ids(&stream.missing);
             let tone = if stream.missing.is_empty() { Tone::Plain } else { Tone::Bad };
-            table.row(vec![
-                stream.region.to_string().into(),
-                (&stream.venue).into(),
-                (&stream.symbol).into(),
-                or_none(stream.last).into(),
-                format_time(stream.proven_to.unwrap_or(stream.watermark)).into(),
-                Cell::toned(missing, tone),
+            table.row(&[
+                &stream.region,
+                &stream.venue,
+                &stream.symbol,
+                &or_none(stream.last),
+                &format_time(stream.proven_to.unwrap_or(stream.watermark)),
+                &Cell::toned(missing, tone),
             ]);
         }
         table.draw(&screen.terminal)

@@ -1,13 +1,11 @@
 //! `hot pairs`: lists the pairs that each venue trades, and marks those that are followed.
 
-use crate::CommandResult;
 use crate::commands::copies::one_region;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::HotPairs;
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::NONE;
 use std::collections::BTreeSet;
@@ -26,16 +24,14 @@ pub async fn run(args: Pairs, context: &mut Context) -> CommandResult {
     let workers = one_region(args.region.as_ref(), context).await?;
     let path = format!("/v1/hot/pairs?quote={}", query(&args.quote));
     let mut venues: Vec<HotPairs> = Vec::new();
-    for response in
-        workers.query_all(async |worker| worker.get::<Vec<HotPairs>>(&path).await).await?
-    {
+    for response in workers.get::<HotPairs>(&path).await? {
         match venues.iter_mut().find(|it| it.venue == response.venue) {
             Some(known) => known.followed.extend(response.followed),
             None => venues.push(response),
         }
     }
     context.show(&venues, |venues, screen| {
-        let mut table = Table::default().column("SYMBOL");
+        let mut table = Table::new(&["SYMBOL"]);
         for venue in venues {
             table = table.column(venue.venue.to_uppercase());
         }
@@ -52,7 +48,7 @@ pub async fn run(args: Pairs, context: &mut Context) -> CommandResult {
                     _ => NONE.into(),
                 }
             }));
-            table.row(row);
+            table.push(row);
         }
         let mut text = table.draw(&screen.terminal);
         for venue in venues {

@@ -1,17 +1,15 @@
 //! `hot quotes`: shows each symbol's current best bid and ask in each region.
 
-use crate::CommandResult;
 use crate::commands::copies::each_region;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::HotQuote;
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{NONE, format_time};
+use cryptorun_view::render::text::{NONE, format_time, or_none};
 use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
@@ -29,38 +27,30 @@ pub async fn run(args: Quotes, context: &mut Context) -> CommandResult {
     let path = format!("/v1/hot/quotes{}", of.unwrap_or_default());
     let mut quotes: Vec<HotQuote> = Vec::new();
     for workers in each_region(args.region.as_ref(), context).await?.responding {
-        quotes.extend(workers.query_all(async |worker| worker.get(&path).await).await?);
+        quotes.extend(workers.get::<HotQuote>(&path).await?);
     }
     // Workers list a pair's preferred venue first, and the stable sort keeps that order.
     quotes.sort_by(|a, b| (&a.symbol, &a.region).cmp(&(&b.symbol, &b.region)));
     context.show(&quotes, |quotes, screen| {
-        let mut table = Table::default();
-        for title in [
+        let mut table = Table::new(&[
             "SYMBOL", "VENUE", "REGION", "BID", "QUANTITY", "ASK", "QUANTITY", "CHANGED", "VIA",
             "DELAY", "DOUBTED", "STALE",
-        ] {
-            table = table.column(title);
-        }
+        ]);
         for quote in quotes {
             let best = quote.best.as_ref();
-            let shown = |text: Option<&String>| text.map_or(NONE.to_owned(), Clone::clone).into();
-            table.row(vec![
-                (&quote.symbol).into(),
-                (&quote.venue).into(),
-                quote.region.to_string().into(),
-                shown(best.map(|best| &best.bid)),
-                shown(best.map(|best| &best.bid_quantity)),
-                shown(best.map(|best| &best.ask)),
-                shown(best.map(|best| &best.ask_quantity)),
-                best.and_then(|best| best.at).map_or(NONE.to_owned(), format_time).into(),
-                shown(best.map(|best| &best.via)),
-                quote.delay.map_or(NONE.to_owned(), |delay| delay.to_string()).into(),
-                match quote.doubted {
-                    Millis::ZERO => NONE.to_owned(),
-                    span => span.to_string(),
-                }
-                .into(),
-                shown(quote.why.as_ref()),
+            table.row(&[
+                &quote.symbol,
+                &quote.venue,
+                &quote.region,
+                &or_none(best.map(|best| &best.bid)),
+                &or_none(best.map(|best| &best.bid_quantity)),
+                &or_none(best.map(|best| &best.ask)),
+                &or_none(best.map(|best| &best.ask_quantity)),
+                &best.and_then(|best| best.at).map_or(NONE.to_owned(), format_time),
+                &or_none(best.map(|best| &best.via)),
+                &or_none(quote.delay),
+                &or_none(Some(quote.doubted).filter(|span| *span != Millis::ZERO)),
+                &or_none(quote.why.as_ref()),
             ]);
         }
         table.draw(&screen.terminal)

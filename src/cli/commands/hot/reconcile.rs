@@ -1,15 +1,12 @@
 //! `hot reconcile`: compares a region's stored trades with those of every other region, and fills the gaps.
 
-use crate::CommandResult;
 use crate::commands::copies::one_region;
 use crate::commands::replication::follow::spinner;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{HotComparison, HotReconciliation};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use std::time::Duration;
 
@@ -90,26 +87,29 @@ fn format_counts(it: &HotComparison) -> String {
 }
 
 fn draw(found: &HotReconciliation) -> Table {
-    let mut table = Table::default();
-    for title in
-        ["REGION", "WITH", "COMPARED", "MISSING HERE", "MISSING THERE", "BYTES", "NOT THE SAME"]
-    {
-        table = table.column(title);
-    }
+    let mut table = Table::new(&[
+        "REGION",
+        "WITH",
+        "COMPARED",
+        "MISSING HERE",
+        "MISSING THERE",
+        "BYTES",
+        "NOT THE SAME",
+    ]);
     for it in &found.with {
         let (last, tone) = match (&it.failed, &it.conflicts[..]) {
             (Some(why), _) => (why.clone(), Tone::Bad),
             (None, []) => ("none".to_owned(), Tone::Plain),
             (None, conflicts) => (conflicts.join("; "), Tone::Bad),
         };
-        table.row(vec![
-            found.region.to_string().into(),
-            it.region.to_string().into(),
-            it.compared.into(),
-            it.received.into(),
-            it.sent.into(),
-            it.bytes.into(),
-            Cell::toned(last, tone),
+        table.row(&[
+            &found.region,
+            &it.region,
+            &it.compared,
+            &it.received,
+            &it.sent,
+            &it.bytes,
+            &Cell::toned(last, tone),
         ]);
     }
     table

@@ -1,16 +1,13 @@
 //! `hot tail`: prints a symbol's latest trades in one region, and optionally follows new ones.
 
-use crate::CommandResult;
 use crate::commands::copies::{one_region, responds};
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::{HotStream, HotTrade, IdSpan};
 use cryptorun_view::args::Format;
 use cryptorun_view::client::{Client, query};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::text::format_time;
 use futures_util::StreamExt;
 use std::str::FromStr;
@@ -93,7 +90,7 @@ async fn connect(
 ) -> Result<(Client, HotStream), Failure> {
     let read = async |worker: &Client| Ok(vec![(worker.clone(), worker.get(page).await?)]);
     let found = one_region(region, context).await?.query_all(read).await?.pop();
-    found.ok_or_else(|| Failure::Check { message: "no worker serves it".to_owned(), hint: None })
+    found.ok_or_else(|| Failure::check("no worker serves it"))
 }
 
 fn show_next(row: &HotTrade, context: &mut Context) -> Result<(), Failure> {
@@ -124,13 +121,6 @@ fn show(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
 }
 
 fn line(row: &HotTrade) -> String {
-    format!(
-        "{:<24} {:>12} {:>14} {:>18} {:<5} {}\n",
-        format_time(row.at),
-        row.id,
-        row.price,
-        row.quantity,
-        row.taker,
-        row.via
-    )
+    let HotTrade { id, price, quantity, taker, via, .. } = row;
+    format!("{:<24} {id:>12} {price:>14} {quantity:>18} {taker:<5} {via}\n", format_time(row.at))
 }

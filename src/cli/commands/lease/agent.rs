@@ -162,7 +162,7 @@ async fn follow(
     }
 }
 
-fn validity(text: &str) -> Result<Duration, String> {
+fn validity(text: &str) -> Result<Duration, Failure> {
     let valid = Some(span(text)?).filter(|it| VALIDITY_RANGE.contains(it));
-    valid.ok_or_else(|| "must be from 100ms to 25s".to_owned())
+    valid.ok_or_else(|| Failure::usage("must be from 100ms to 25s"))
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: [`LeaseResponder::withdraw`] returns only after every response given to a client has expired.
 
+use crate::Failure;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
@@ -68,9 +69,9 @@ struct LeaseResponse {
 }
 
 impl FromStr for ListenAddress {
-    type Err = String;
+    type Err = Failure;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Failure> {
         let text = text.strip_prefix("http://").map_or(text, |rest| rest.trim_end_matches('/'));
         if let Some(path) = text.strip_prefix("unix:").or(text.contains('/').then_some(text)) {
             return Ok(Self::Unix(path.into()));
@@ -78,9 +79,11 @@ impl FromStr for ListenAddress {
         let port = text.strip_prefix("localhost").unwrap_or(text).trim_start_matches(':').parse();
         match port.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).or(text.parse()) {
             Ok(address) if address.ip().is_loopback() => Ok(Self::Loopback(address)),
-            Ok(_) => Err("must be on loopback, because the agent has no authentication".to_owned()),
+            Ok(_) => {
+                Err(Failure::usage("must be on loopback, because the agent has no authentication"))
+            }
             Err(_) => {
-                Err("must be like 127.0.0.1:7420, or a path like /run/scanner.sock".to_owned())
+                Err(Failure::usage("must be like 127.0.0.1:7420, or a path like /run/scanner.sock"))
             }
         }
     }
@@ -109,11 +112,9 @@ impl Listener {
     }
 
     pub async fn serve(self, answers: Arc<LeaseResponder>) -> io::Result<()> {
+        let lease = async |State(it): State<Arc<LeaseResponder>>| axum::Json(it.respond());
         let routes = Router::new()
-            .route(
-                "/lease",
-                get(async |State(it): State<Arc<LeaseResponder>>| axum::Json(it.respond())),
-            )
+            .route("/lease", get(lease))
             .route("/watch", get(watch))
             .fallback(async || (StatusCode::NOT_FOUND, "the routes are /lease and /watch\n"))
             .with_state(answers);
@@ -179,10 +180,8 @@ async fn watch(State(answers): State<Arc<LeaseResponder>>) -> impl IntoResponse 
     changes.mark_changed();
     let lines = futures_util::stream::unfold((answers, changes), async |(answers, mut changes)| {
         // On timeout, repeat the response with a fresh validity.
-        drop(
-            tokio::time::timeout(answers.max_validity / REPEATS_PER_VALIDITY, changes.changed())
-                .await,
-        );
+        let repeat_after = answers.max_validity / REPEATS_PER_VALIDITY;
+        drop(tokio::time::timeout(repeat_after, changes.changed()).await);
         let line = serde_json::to_string(&answers.respond()).ok()? + "\n";
         Some((Ok::<_, Infallible>(line), (answers, changes)))
     });
@@ -212,12 +211,13 @@ mod tests {
 
     #[test]
     fn only_loopback_addresses_and_sockets_are_accepted() {
-        let loopback = Ok(ListenAddress::Loopback(([127, 0, 0, 1], 7420).into()));
+        let parse = str::parse::<ListenAddress>;
+        let loopback = ListenAddress::Loopback(([127, 0, 0, 1], 7420).into());
         for text in ["127.0.0.1:7420", "localhost:7420", ":7420", "7420", "http://127.0.0.1:7420/"]
         {
-            assert_eq!(text.parse(), loopback, "{text}");
+            assert_eq!(parse(text).unwrap(), loopback, "{text}");
         }
-        assert_eq!("unix:a.sock".parse(), Ok(ListenAddress::Unix("a.sock".into())));
-        assert!("0.0.0.0:7420".parse::<ListenAddress>().unwrap_err().contains("loopback"));
+        assert_eq!(parse("unix:a.sock").unwrap(), ListenAddress::Unix("a.sock".into()));
+        assert!(parse("0.0.0.0:7420").unwrap_err().to_string().contains("loopback"));
     }
 }

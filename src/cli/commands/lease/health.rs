@@ -9,12 +9,23 @@ use std::time::Duration;
 /// The program is restarted after this many failed checks in a row.
 pub const FAILURES_MAX: u32 = 3;
 
+/// How a health check failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HealthError {
+    #[error("could not start: {0}")]
+    CannotStart(#[from] std::io::Error),
+    #[error("timed out")]
+    TimedOut,
+    #[error("exited with code {0}")]
+    Exited(u8),
+}
+
 /// Returns a stream of health check results, which never yields if there is no command.
 pub fn checks(
     command: Option<OsString>,
     interval: Duration,
     environment: Vec<(&'static str, String)>,
-) -> BoxStream<'static, Result<(), String>> {
+) -> BoxStream<'static, Result<(), HealthError>> {
     let Some(command) = command else { return stream::pending().boxed() };
     let results =
         stream::repeat((command, environment)).then(move |(command, environment)| async move {
@@ -29,16 +40,16 @@ async fn check(
     command: OsString,
     timeout: Duration,
     environment: &[(&str, String)],
-) -> Result<(), String> {
+) -> Result<(), HealthError> {
     let shell = ["/bin/sh".into(), "-c".into(), command];
-    let mut guard = Guard::spawn(&shell, environment, SystemClock.boot() + timeout, Duration::ZERO)
-        .map_err(|error| format!("could not start: {error}"))?;
+    let mut guard =
+        Guard::spawn(&shell, environment, SystemClock.boot() + timeout, Duration::ZERO)?;
     // Without a report, `finish` would kill the program too.
     let ending = guard.wait_for_exit().await.unwrap_or(ProgramExit::Expired);
     guard.finish(Some(ending)).await;
     match ending {
         ProgramExit::Exited(0) => Ok(()),
-        ProgramExit::Expired => Err("timed out".to_owned()),
-        other => Err(format!("exited with code {}", other.code())),
+        ProgramExit::Expired => Err(HealthError::TimedOut),
+        other => Err(HealthError::Exited(other.code())),
     }
 }

@@ -70,7 +70,7 @@ enum RunOutcome {
     /// The command exited on its own.
     Ended(ProgramExit),
     /// The health check stopped the program; holds the last check's error.
-    Unhealthy(String),
+    Unhealthy(health::HealthError),
     /// The lease ended or is being handed over.
     StandBy,
     /// A signal stopped the wrapper; holds the exit code.
@@ -155,7 +155,7 @@ impl Wrapper {
             Turn::Missed => {
                 let message = format!("no region started {scope} within {}", Millis::from(wait));
                 let hint = "its last run may not have ended, or a failover waits for approval: cryptorun status";
-                return Err(Failure::Check { message, hint: Some(hint.to_owned()) });
+                return Err(Failure::check_hint(message, hint));
             }
             Turn::Unreachable(cause) => {
                 return Err(Failure::Unreachable { tried: Vec::new(), hint: Some(cause) });
@@ -236,7 +236,7 @@ impl Wrapper {
                     is_healthy = result.is_ok();
                     failed_checks = if is_healthy { 0 } else { failed_checks + 1 };
                     if let Err(cause) = result {
-                        tracing::warn!(cause, failed_checks, "the health check failed");
+                        tracing::warn!(cause = cause.to_string(), failed_checks, "the health check failed");
                         if failed_checks >= health::FAILURES_MAX {
                             unhealthy = Some(cause);
                             guard.send_command(GuardCommand::Stop(Signal::TERM.as_raw())).await;
@@ -295,19 +295,20 @@ async fn stop_signal(signals: &mut SelectAll<BoxStream<'static, Signal>>) {
     while signals.next().await.is_some_and(|signal| !STOP_SIGNALS.contains(&signal)) {}
 }
 
-fn grace(text: &str) -> Result<Duration, String> {
-    let too_long =
-        || "must be at most 25s, because a switchover waits 30s for the program".to_owned();
-    Some(span(text)?).filter(|grace| *grace <= GRACE_MAX).ok_or_else(too_long)
+fn grace(text: &str) -> Result<Duration, Failure> {
+    let too_long = "must be at most 25s, because a switchover waits 30s for the program";
+    Some(span(text)?).filter(|grace| *grace <= GRACE_MAX).ok_or_else(|| Failure::usage(too_long))
 }
 
-fn positive(text: &str) -> Result<Duration, String> {
-    Some(span(text)?).filter(|it| !it.is_zero()).ok_or_else(|| "must be longer than 0s".to_owned())
+fn positive(text: &str) -> Result<Duration, Failure> {
+    Some(span(text)?)
+        .filter(|it| !it.is_zero())
+        .ok_or_else(|| Failure::usage("must be longer than 0s"))
 }
 
-fn restarts(text: &str) -> Result<u32, String> {
+fn restarts(text: &str) -> Result<u32, Failure> {
     match text.eq_ignore_ascii_case("unlimited") {
         true => Ok(u32::MAX),
-        false => text.parse().map_err(|_| "must be a number, or `unlimited`".to_owned()),
+        false => text.parse().map_err(|_| Failure::usage("must be a number, or `unlimited`")),
     }
 }

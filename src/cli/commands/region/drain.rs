@@ -1,17 +1,14 @@
 //! `region drain`: previews or requests a drain, and can wait until the region is empty.
 
 use super::{fetch, is_empty, path, poll_until, unmovable_scopes_note};
-use crate::CommandResult;
 use crate::commands::replication::rules;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{DrainRequest, DrainStatus};
 use cryptorun_platform::settings::show_duration;
 use cryptorun_view::args::{WaitArgs, span};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::text::format_time;
 use std::time::Duration;
 
@@ -47,7 +44,7 @@ pub async fn run(args: Drain, context: &mut Context) -> CommandResult {
     }
     let reason = context.optional_reason(args.reason);
     let body = DrainRequest { for_ms: Millis::from(args.span).0, reason };
-    let accepted = context.client.change(Method::Post, &path(&before.region), &body).await?;
+    let accepted = context.post(&path(&before.region), &body).await?;
     let (id, people_missing) = rules::id_and_missing_approvals(&accepted)?;
     let region = &before.region;
     if people_missing > 0 {

@@ -1,11 +1,9 @@
 //! `region failover`: shows, requests or approves the failover of all scopes of a region. Each approver runs the
 //! same command.
 
-use crate::CommandResult;
 use crate::commands::replication::{follow, require_reason};
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::controller::region_failover::{FailoverTarget, ScopeFailover};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::users::more_people;
@@ -13,8 +11,7 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{PromotionStatus, RegionFailover, RegionFailoverRequest};
 use cryptorun_view::args::WaitArgs;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
+use cryptorun_view::render::promotion::state;
 use std::time::Instant;
 
 #[derive(Clone, Debug, Args)]
@@ -67,7 +64,7 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
     context.screen.print_stderr(moves(&plan).trim_end());
     let reason = require_reason(args.reason, "a region's failover", context)?;
     let request = RegionFailoverRequest { scopes: plan.scopes.clone(), reason };
-    let accepted = context.client.change(Method::Post, &path, &request).await?;
+    let accepted = context.post(&path, &request).await?;
     let promotions = promotions(&plan, accepted.index, context).await?;
     let missing =
         promotions.iter().filter(|it| it.promotion.is_open()).map(|it| it.people_missing).max();
@@ -93,10 +90,8 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
 }
 
 fn movable(plan: &RegionFailover) -> impl Iterator<Item = (&ScopeFailover, &FailoverTarget)> {
-    plan.scopes
-        .iter()
-        .filter(|it| it.blockers.is_empty())
-        .filter_map(|it| Some((it, it.target.as_ref()?)))
+    let unblocked = plan.scopes.iter().filter(|it| it.blockers.is_empty());
+    unblocked.filter_map(|it| Some((it, it.target.as_ref()?)))
 }
 
 /// Returns the hash for `--plan`. It omits hot scopes, which fail over automatically.
@@ -168,10 +163,5 @@ async fn wait(
 }
 
 fn outcome(PromotionStatus { promotion, .. }: &PromotionStatus) -> String {
-    format!(
-        "{} → {}: {}",
-        promotion.scope,
-        promotion.to,
-        cryptorun_view::render::promotion::state(promotion)
-    )
+    format!("{} → {}: {}", promotion.scope, promotion.to, state(promotion))
 }

@@ -1,13 +1,11 @@
 //! `region restore`: ends a drain and moves the region's scopes back.
 
 use super::{is_restored, path, poll_until};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_view::args::WaitArgs;
-use cryptorun_view::exit::Exit;
 
 #[derive(Clone, Debug, Args)]
 pub struct Restore {

@@ -1,15 +1,11 @@
 //! `approve`: lists the caller's pending approvals, or approves one request.
 
 use super::{follow, rules};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::promotion::{PromotionId, State};
 use cryptorun_core::wire::{PromotionStatus, ReasonRequest, RuleStatus, WhoAmI};
 use cryptorun_view::args::{ProposalId, WaitArgs};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::promotion as render;
 use serde::Serialize;
 use std::str::FromStr;
@@ -102,7 +98,7 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Comma
     }
     let verb = if args.break_glass { "break-glass" } else { "approve" };
     let path = format!("/v1/promotions/{id}/{verb}");
-    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
+    let accepted = context.post(&path, &ReasonRequest { reason }).await?;
     let Some(status) = follow::read_back(id, accepted.index, context).await? else {
         return Ok(Exit::Pending);
     };

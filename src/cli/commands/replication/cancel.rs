@@ -1,14 +1,10 @@
 //! `cancel`: cancels a request that the caller made or approved.
 
 use super::{follow, rules};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
-use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::ReasonRequest;
 use cryptorun_view::args::ProposalId;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::promotion as render;
 use std::str::FromStr;
 
@@ -23,17 +19,25 @@ pub struct Cancel {
 }
 
 pub async fn run(args: Cancel, context: &mut Context) -> CommandResult {
-    match args.id {
-        ProposalId::Promotion(id) => cancel(id, args.reason, context).await,
-        ProposalId::Rule(id) => rules::cancel(id, args.reason, context).await,
-    }
+    end_request(args.id, "cancel", args.reason, context).await
 }
 
-async fn cancel(id: PromotionId, reason: Option<String>, context: &mut Context) -> CommandResult {
-    let path = format!("/v1/promotions/{id}/cancel");
-    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
-    if let Some(status) = follow::read_back(id, accepted.index, context).await? {
-        context.show(&status, |status, _| format!("{}\n", render::state(&status.promotion)))?;
+/// Cancels or denies a request, as `verb` says, and prints its new state.
+pub(super) async fn end_request(
+    id: ProposalId,
+    verb: &str,
+    reason: Option<String>,
+    context: &mut Context,
+) -> CommandResult {
+    match id {
+        ProposalId::Rule(id) => _ = rules::post_action(id, verb, reason, context).await?,
+        ProposalId::Promotion(id) => {
+            let path = format!("/v1/promotions/{id}/{verb}");
+            let accepted = context.post(&path, &ReasonRequest { reason }).await?;
+            if let Some(status) = follow::read_back(id, accepted.index, context).await? {
+                context.show(&status, |status, _| render::state(&status.promotion) + "\n")?;
+            }
+        }
     }
     Ok(Exit::Done)
 }

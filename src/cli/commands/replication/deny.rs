@@ -1,15 +1,8 @@
 //! `deny`: denies a promotion or a rule change, with a reason.
 
-use super::{follow, rules};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
-use cryptorun_core::model::promotion::PromotionId;
-use cryptorun_core::wire::ReasonRequest;
 use cryptorun_view::args::ProposalId;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::render::promotion as render;
 use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
@@ -23,18 +16,10 @@ pub struct Deny {
 }
 
 pub async fn run(args: Deny, context: &mut Context) -> CommandResult {
-    match args.id {
-        ProposalId::Promotion(id) => deny(id, args.reason, context).await,
-        ProposalId::Rule(id) => rules::deny(id, args.reason, context).await,
-    }
-}
-
-async fn deny(id: PromotionId, reason: Option<String>, context: &mut Context) -> CommandResult {
-    let reason = Some(super::require_reason(reason, &format!("denying {id}"), context)?);
-    let path = format!("/v1/promotions/{id}/deny");
-    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
-    if let Some(status) = follow::read_back(id, accepted.index, context).await? {
-        context.show(&status, |status, _| format!("{}\n", render::state(&status.promotion)))?;
-    }
-    Ok(Exit::Done)
+    let action = match args.id {
+        ProposalId::Promotion(id) => format!("denying {id}"),
+        ProposalId::Rule(id) => format!("denying {id}"),
+    };
+    let reason = super::require_reason(args.reason, &action, context)?;
+    super::cancel::end_request(args.id, "deny", Some(reason), context).await
 }

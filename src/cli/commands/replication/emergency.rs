@@ -1,8 +1,7 @@
 //! `emergency`: moves a scope from a lost holder when the possible loss is large, old or unknown.
 
 use super::request::{self, PromotionArgs};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context};
 use clap::Args;
 use cryptorun_core::model::promotion::Kind;
 

@@ -1,13 +1,11 @@
 //! `explain`: shows why a scope can or cannot move, and which command to run.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::Explanation;
 use cryptorun_view::args::ScopeArgs;
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::decision;
 
 #[derive(Clone, Debug, Args)]

@@ -1,8 +1,7 @@
 //! `failover`: requests a promotion. The scope's state determines the kind, unless `--kind` requires a specific one.
 
 use super::request::{self, PromotionArgs};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context};
 use clap::Args;
 use cryptorun_core::model::promotion::Kind;
 use std::str::FromStr;

@@ -2,12 +2,9 @@
 //!
 //! Stopping early never affects the promotion, and prints the commands to check or cancel it.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use cryptorun_core::model::promotion::{Promotion, PromotionId, State, StepState};
 use cryptorun_core::wire::PromotionStatus;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::promotion as render;
 use cryptorun_view::render::text::escape_hidden;
 use indicatif::ProgressBar;
@@ -58,12 +55,6 @@ pub fn headline(status: &PromotionStatus) -> String {
     text
 }
 
-enum WaitOutcome {
-    Ended(Box<PromotionStatus>),
-    TimedOut,
-    Interrupted,
-}
-
 /// Prints the promotion's current state, then follows it until it ends.
 pub async fn until_ended(
     id: PromotionId,
@@ -81,28 +72,23 @@ pub async fn until_ended(
             None => std::future::pending().await,
         }
     };
-    let left = tokio::select! {
-        over = watch(id, first, context, bar.as_ref()) => WaitOutcome::Ended(Box::new(over?)),
-        () = deadline => WaitOutcome::TimedOut,
-        _ = tokio::signal::ctrl_c() => WaitOutcome::Interrupted,
+    let ended = tokio::select! {
+        ended = watch(id, first, context, bar.as_ref()) => Some(ended?),
+        () = deadline => None,
+        _ = tokio::signal::ctrl_c() => None,
     };
     if let Some(bar) = &bar {
         bar.finish_and_clear();
     }
-    match left {
-        WaitOutcome::Ended(status) => {
-            let exit = Exit::of(&status.promotion.state);
-            context.show(&*status, |status, _| outcome(&status.promotion))?;
-            Ok(exit)
-        }
-        WaitOutcome::TimedOut | WaitOutcome::Interrupted => {
-            context.screen.print_stderr(format_args!(
-                "{id} continues in the background\n\x20  check:   cryptorun replication history \
-                 {id}\n\x20  cancel:  cryptorun replication cancel {id}"
-            ));
-            Ok(Exit::Pending)
-        }
-    }
+    let Some(status) = ended else {
+        context.screen.print_stderr(format_args!(
+            "{id} continues in the background\n\x20  check:   cryptorun replication history \
+             {id}\n\x20  cancel:  cryptorun replication cancel {id}"
+        ));
+        return Ok(Exit::Pending);
+    };
+    context.show(&status, |status, _| render::state(&status.promotion) + "\n")?;
+    Ok(Exit::of(&status.promotion.state))
 }
 
 /// Returns a spinner if stderr is a terminal.
@@ -169,9 +155,4 @@ impl PrintedProgress {
         }
         news
     }
-}
-
-/// Formats the promotion's final state for stdout.
-fn outcome(p: &Promotion) -> String {
-    format!("{}\n", render::state(p))
 }

@@ -1,10 +1,8 @@
 //! `forks`: lists forks, the records that an old holder wrote past the start of the next epoch.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Subcommand;
 use cryptorun_core::wire::{ForkStatus, Status};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::terminal::TerminalInfo;
 
@@ -26,19 +24,16 @@ pub async fn run(args: Forks, context: &mut Context) -> CommandResult {
 }
 
 fn table(forks: &[ForkStatus], facts: &TerminalInfo) -> String {
-    let mut table = Table::default();
-    for title in ["NAME", "SCOPE", "REGION", "TOKEN", "RECORDS", "ROWS", "BYTES"] {
-        table = table.column(title);
-    }
+    let mut table = Table::new(&["NAME", "SCOPE", "REGION", "TOKEN", "RECORDS", "ROWS", "BYTES"]);
     for ForkStatus { region, scope, fork } in forks {
-        table.row(vec![
-            (&fork.name).into(),
-            scope.to_string().into(),
-            region.to_string().into(),
-            fork.token.into(),
-            format!("{}–{}", fork.from_seq, fork.to_seq).into(),
-            fork.rows.into(),
-            fork.bytes.into(),
+        table.row(&[
+            &fork.name,
+            &scope,
+            &region,
+            &fork.token,
+            &format!("{}–{}", fork.from_seq, fork.to_seq),
+            &fork.rows,
+            &fork.bytes,
         ]);
     }
     table.draw(facts)

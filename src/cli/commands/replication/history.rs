@@ -1,12 +1,10 @@
 //! `history`: lists promotions, or shows one promotion or rule change in detail.
 
 use super::{follow, rules};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::wire::{PromotionStatus, Status};
 use cryptorun_view::args::{ProposalId, ScopeFilter};
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::promotion as render;
 use std::str::FromStr;
 

@@ -1,13 +1,10 @@
 //! `incident`: exports a window of recorded history to a folder, for offline replay.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::wire::Incident as Recorded;
 use cryptorun_platform::disk::private;
 use cryptorun_view::args::TimeWindow;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 

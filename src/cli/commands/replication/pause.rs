@@ -1,13 +1,10 @@
 //! `pause`: suspends a scope's automatic failover for a limited time.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::PauseRequest;
 use cryptorun_view::args::{ScopeArgs, span};
-use cryptorun_view::exit::Exit;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
@@ -28,7 +25,7 @@ pub async fn run(args: Pause, context: &mut Context) -> CommandResult {
     let span = Millis::from(args.span);
     let body =
         PauseRequest { tier: scope.tier, group: scope.group.to_string(), reason, for_ms: span.0 };
-    let accepted = context.client.change(Method::Post, "/v1/pauses", &body).await?;
+    let accepted = context.post("/v1/pauses", &body).await?;
     context.show(&accepted, |_, _| {
         let group = match scope.group.as_str() {
             "global" => String::new(),

@@ -1,12 +1,10 @@
 //! `refusals`: explains why an unhealthy scope did not move.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::wire;
 use cryptorun_view::args::{ScopeArgs, TimeWindow};
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::decision;
 use std::str::FromStr;
 
@@ -20,14 +18,9 @@ pub struct Refusals {
 }
 
 pub async fn run(args: Refusals, context: &mut Context) -> CommandResult {
-    let window = match args.window {
-        Some(window) => format!(
-            "&since={}&until={}",
-            query(&window.start.to_string()),
-            query(&window.end.to_string())
-        ),
-        None => String::new(),
-    };
+    let window = args.window.map_or(String::new(), |TimeWindow { start, end }| {
+        format!("&since={}&until={}", query(&start.to_string()), query(&end.to_string()))
+    });
     let path = format!("/v1/refusals?{}{window}", args.scope.query());
     let found: wire::Refusals = context.client.get(&path).await?;
     context.show(&found, |found, _| decision::refusals(found))?;

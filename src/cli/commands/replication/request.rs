@@ -3,8 +3,7 @@
 //! The default is a dry run, which prints the plan's hash and the command that executes it.
 
 use super::{follow, rules};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::{ArgAction, Args};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
@@ -14,8 +13,6 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{DryRun, Problem, PromotionRequest, ScopeStatus};
 use cryptorun_view::args::{ScopeArgs, WaitArgs};
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::{decision, promotion as render};
 
 #[derive(Clone, Debug, Args)]
@@ -64,9 +61,7 @@ pub async fn run(
         (Some(true), true) => {
             return Err(Failure::usage("--execute and --dry-run=true contradict each other"));
         }
-        (Some(given), false) => given,
-        (_, true) => false,
-        (None, false) => true,
+        (given, execute) => given.unwrap_or(!execute),
     };
     let mut body = PromotionRequest {
         kind,
@@ -89,25 +84,19 @@ pub async fn run(
             _ => context.optional_reason(None),
         };
     }
-    let accepted = context
-        .client
-        .change(cryptorun_client::api::transport::Method::Post, "/v1/promotions", &body)
-        .await?;
+    let accepted = context.post("/v1/promotions", &body).await?;
     if let Some(at) = at {
-        let (id, missing) = rules::id_and_missing_approvals(&accepted)?;
-        let scope = args.scope.id();
-        let description = format!("{scope} moves to {} at {at}", args.to);
-        context.show(&accepted, |_, _| rules::requested_message(id, missing, &description))?;
-        return Ok(if missing > 0 { Exit::Pending } else { Exit::Done });
+        let description = format!("{} moves to {} at {at}", args.scope.id(), args.to);
+        return rules::show_requested(&accepted, &description, context);
     }
     match accepted.outcome {
         Outcome::Promotion { id, .. } => {
             report_opened(id, accepted.index, kind, &args, context).await
         }
-        other => Err(Failure::Check {
-            message: format!("the request was accepted as {other:?}, which is not a promotion"),
-            hint: Some("check with: cryptorun replication history".to_owned()),
-        }),
+        other => Err(Failure::check_hint(
+            format!("the request was accepted as {other:?}, which is not a promotion"),
+            "check with: cryptorun replication history",
+        )),
     }
 }
 

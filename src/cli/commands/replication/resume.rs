@@ -1,14 +1,11 @@
 //! `resume`: ends a pause early.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::wire::{Accepted, Status};
 use cryptorun_view::args::ScopeArgs;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 
 #[derive(Clone, Debug, Args)]
 pub struct Resume {

@@ -1,12 +1,9 @@
 //! `review`: records a second approver's review of a break-glass promotion.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::ReasonRequest;
-use cryptorun_view::exit::Exit;
 
 #[derive(Clone, Debug, Args)]
 pub struct Review {
@@ -22,7 +19,7 @@ pub async fn run(args: Review, context: &mut Context) -> CommandResult {
     let id = args.id;
     let reason = Some(super::require_reason(args.reason, &format!("reviewing {id}"), context)?);
     let path = format!("/v1/promotions/{id}/review");
-    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
+    let accepted = context.post(&path, &ReasonRequest { reason }).await?;
     context.show(&accepted, |_, _| format!("{id} is reviewed\n"))?;
     Ok(Exit::Done)
 }

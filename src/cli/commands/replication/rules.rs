@@ -1,15 +1,11 @@
 //! Shows, approves, denies and cancels rule changes, through the same commands as promotions.
 
-use crate::CommandResult;
-use crate::invocation::Context;
-use cryptorun_client::api::transport::Method;
+use crate::{CommandResult, Context, Exit, Failure};
 use cryptorun_core::model::rules::{Outcome, RuleId, State};
 use cryptorun_core::model::users::more_people;
-use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
+use cryptorun_core::wire::{Accepted, ReasonRequest, RuleRequest, RuleStatus};
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{NONE, format_time, one_line};
+use cryptorun_view::render::text::{format_time, one_line, or_none};
 use cryptorun_view::terminal::TerminalInfo;
 
 /// Reads one rule change, as of log index `index` or later.
@@ -28,10 +24,10 @@ pub fn id_and_missing_approvals(accepted: &Accepted) -> Result<(RuleId, u32), Fa
         cryptorun_core::model::command::Outcome::Rule { id, people_missing } => {
             Ok((id, people_missing))
         }
-        ref other => Err(Failure::Check {
-            message: format!("the request was accepted as {other:?}, which is not a rule change"),
-            hint: Some("check with: cryptorun replication approve".to_owned()),
-        }),
+        ref other => Err(Failure::check_hint(
+            format!("the request was accepted as {other:?}, which is not a rule change"),
+            "check with: cryptorun replication approve",
+        )),
     }
 }
 
@@ -44,6 +40,19 @@ pub fn requested_message(id: RuleId, missing: u32, what: &str) -> String {
             more_people(missing)
         ),
     }
+}
+
+/// Requests a rule change, and prints its description and the approvals that it still needs.
+pub async fn request(request: RuleRequest, what: &str, context: &mut Context) -> CommandResult {
+    let accepted = context.post("/v1/rules", &request).await?;
+    show_requested(&accepted, what, context)
+}
+
+/// Prints the response to a request for a rule change.
+pub fn show_requested(accepted: &Accepted, what: &str, context: &mut Context) -> CommandResult {
+    let (id, missing) = id_and_missing_approvals(accepted)?;
+    context.show(accepted, |_, _| requested_message(id, missing, what))?;
+    Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
 }
 
 /// Prints one rule change in detail.
@@ -75,23 +84,15 @@ pub async fn approve(
     post_action(id, "approve", reason, context).await
 }
 
-pub async fn deny(id: RuleId, reason: Option<String>, context: &mut Context) -> CommandResult {
-    let reason = super::require_reason(reason, &format!("denying {id}"), context)?;
-    post_action(id, "deny", Some(reason), context).await.map(|_| Exit::Done)
-}
-
-pub async fn cancel(id: RuleId, reason: Option<String>, context: &mut Context) -> CommandResult {
-    post_action(id, "cancel", reason, context).await.map(|_| Exit::Done)
-}
-
-async fn post_action(
+/// Approves, denies or cancels a rule change, as `verb` says, and prints its new state.
+pub async fn post_action(
     id: RuleId,
     verb: &str,
     reason: Option<String>,
     context: &mut Context,
 ) -> CommandResult {
     let path = format!("/v1/rules/{id}/{verb}");
-    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
+    let accepted = context.post(&path, &ReasonRequest { reason }).await?;
     let status = fetch(id, Some(accepted.index), context).await?;
     context.show(&status, |status, _| format!("{}\n", state(status)))?;
     Ok(match &status.rule.state {
@@ -103,18 +104,14 @@ async fn post_action(
 
 /// Renders the rule changes that await the caller's approval, with the commands to approve them.
 pub fn pending_table(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
-    let mut table = Table::default();
-    for title in ["ID", "BY", "MISSING", "EXPIRES"] {
-        table = table.column(title);
-    }
-    table = table.text_column("CHANGE");
+    let mut table = Table::new(&["ID", "BY", "MISSING", "EXPIRES"]).text_column("CHANGE");
     for RuleStatus { rule, what, people_missing, .. } in rules {
-        table.row(vec![
-            rule.id.into(),
-            rule.requester.to_string().into(),
-            people_missing.into(),
-            expires(rule.expires.map(|(_, wall)| wall)).into(),
-            what.clone().into(),
+        table.row(&[
+            &rule.id,
+            &rule.requester,
+            &people_missing,
+            &or_none(rule.expires.map(|(_, wall)| format_time(wall))),
+            &what,
         ]);
     }
     let mut text = table.draw(facts);
@@ -125,17 +122,13 @@ pub fn pending_table(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
     text
 }
 
-fn expires(wall: Option<cryptorun_core::types::time::WallTime>) -> String {
-    wall.map_or(NONE.to_owned(), format_time)
-}
-
 fn format_details(status: &RuleStatus) -> String {
     let rule = &status.rule;
     let mut text = format!("{} {}\n", rule.id, status.what);
     let mut field = |name: &str, value: String| text.push_str(&format!("  {name:<10}{value}\n"));
     let reason = rule.reason.as_deref().map_or("no reason given".to_owned(), one_line);
     field("asked by", format!("{}, {}: {reason}", rule.requester, format_time(rule.opened.wall)));
-    field("expires", expires(rule.expires.map(|(_, wall)| wall)));
+    field("expires", or_none(rule.expires.map(|(_, wall)| format_time(wall))));
     let approvers: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
     let approvers =
         if approvers.is_empty() { "nobody yet".to_owned() } else { approvers.join(", ") };

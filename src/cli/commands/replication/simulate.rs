@@ -1,15 +1,13 @@
 //! `simulate`: replays recorded reports through the controller's decision logic.
 
-use crate::CommandResult;
 use crate::commands::replication::follow::spinner;
 use crate::invocation::{Context, Host, show};
 use crate::output::screen::Screen;
+use crate::{CommandResult, Exit, Failure};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_view::args::{Format, ScopeArgs, TimeWindow};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::failure::settings_failure;
 use cryptorun_view::render::decision;
 use indicatif::ProgressStyle;
@@ -82,7 +80,7 @@ pub async fn run(args: Simulate, host: &Host, context: &mut Context) -> CommandR
 pub fn offline(args: &Simulate, host: &Host, format: Format, screen: &mut Screen) -> CommandResult {
     let request = args.request(host)?;
     let folder = args.incident.as_deref().unwrap_or(Path::new("."));
-    let found = host.checker.simulate(folder, &request).map_err(Failure::usage)?;
+    let found = host.checker.simulate(folder, &request)?;
     print(args, &found, format, screen)
 }
 

@@ -1,16 +1,12 @@
 //! `status`: shows the active incidents and the table of scopes.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::wire::{RegionStatus, Status as Answer};
 use cryptorun_view::args::{Format, ScopeFilter};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
-use cryptorun_view::render::incident;
-use cryptorun_view::render::status as render;
+use cryptorun_view::render::{incident, status as render};
 use std::time::Duration;
 
 /// Refresh interval of `--watch`.
@@ -83,10 +79,7 @@ async fn show_once(args: &Status, context: &mut Context) -> CommandResult {
         render::status(answer, region.as_ref(), &screen.terminal)
             + &render::symptoms(answer, args.symptoms, &screen.terminal)
     })?;
-    match args.check && !render::is_healthy(&answer) {
-        true => Ok(Exit::CheckFailed),
-        false => Ok(Exit::Done),
-    }
+    Ok(if args.check && !render::is_healthy(&answer) { Exit::CheckFailed } else { Exit::Done })
 }
 
 /// Prints the lost-quorum incident if any node still responds. Scopes are omitted because that node's view is stale.
@@ -96,9 +89,8 @@ async fn show_lost_quorum(context: &mut Context) {
     view.incidents.retain(|it| it.symptoms.contains(&Class::IsolatedSelf));
     if !view.incidents.is_empty() {
         view.todo.clear();
-        context
-            .screen
-            .print_stderr(incident::summary(&view, &context.screen.terminal.clone()).trim_end());
+        let summary = incident::summary(&view, &context.screen.terminal);
+        context.screen.print_stderr(summary.trim_end());
     }
 }
 

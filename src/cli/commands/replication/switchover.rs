@@ -1,8 +1,7 @@
 //! `switchover`: moves a scope from a healthy holder without loss, or leaves it with that holder.
 
 use super::request::{self, PromotionArgs};
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context};
 use clap::Args;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::types::time::WallTime;

@@ -3,14 +3,11 @@
 //! A broken stream is reopened after the last index shown, at another endpoint if necessary. If that index is no longer
 //! retained, the server sends the full state instead and labels it as such.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_client::api::transport::Event;
 use cryptorun_core::wire::{LeaseEvent, LeaseState};
 use cryptorun_view::args::{Format, ScopeFilter};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::text::or_none;
 use futures_util::StreamExt;
 use std::time::Duration;
@@ -58,9 +55,9 @@ pub async fn run(args: Watch, context: &mut Context) -> CommandResult {
                 Err(cause) => context.screen.print_stderr(format_args!("stream broke: {cause}")),
             }
         }
-        context.screen.print_stderr(format_args!(
-            "the stream has ended; leases are unknown until it is open again"
-        ));
+        context
+            .screen
+            .print_stderr("the stream has ended; leases are unknown until it is open again");
         tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }

@@ -1,14 +1,12 @@
 //! `warm digest`: checks that all regions' copies have identical rows at the same position.
 
-use crate::CommandResult;
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{SessionStatus, WarmDigest};
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
+use cryptorun_view::workers::resolve_scope;
 use std::time::{Duration, Instant};
 
 /// How long to wait for all copies to reach the same position.
@@ -23,7 +21,7 @@ pub struct Digest {
 }
 
 pub async fn run(args: Digest, context: &mut Context) -> CommandResult {
-    let scope = super::canonical_scope(&ScopeId::new(Tier::Warm, &args.group), context).await?;
+    let scope = resolve_scope(&ScopeId::new(Tier::Warm, &args.group), &[], &context.client).await?;
     let begun = Instant::now();
     let copies = loop {
         let copies = fetch(&scope, context).await?;
@@ -39,17 +37,9 @@ pub async fn run(args: Digest, context: &mut Context) -> CommandResult {
     let same_position = same(|copy| copy.position.seq.to_string());
     let equal = same(|copy| format!("{} {}", copy.position, copy.digest));
     context.show(&copies, |copies, screen| {
-        let mut table = Table::default();
-        for title in ["REGION", "RECORD", "ROWS", "DIGEST"] {
-            table = table.column(title);
-        }
+        let mut table = Table::new(&["REGION", "RECORD", "ROWS", "DIGEST"]);
         for copy in copies {
-            table.row(vec![
-                copy.region.to_string().into(),
-                copy.position.seq.into(),
-                copy.rows.into(),
-                copy.digest.short().into(),
-            ]);
+            table.row(&[&copy.region, &copy.position.seq, &copy.rows, &copy.digest.short()]);
         }
         let verdict = match (same_position, equal) {
             (true, true) => format!("{} copies of {scope} are the same\n", copies.len()),

@@ -1,18 +1,15 @@
 //! `warm get`: reads candles from a region's worker.
 
-use crate::CommandResult;
 use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, time_params};
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::responses::DataCandles;
+use cryptorun_archive::responses::{DataCandle, DataCandles};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_core::wire::{Candles, Problem};
+use cryptorun_core::wire::{CandleRow, Candles, Problem};
 use cryptorun_view::client::{Client, query};
-use cryptorun_view::exit::Exit;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::format_time;
 use cryptorun_view::terminal::TerminalInfo;
@@ -62,53 +59,34 @@ pub struct Get {
 
 pub async fn run(args: Get, context: &mut Context) -> CommandResult {
     let (worker, group) = args.copy.connect(Tier::Warm, &args.group, context).await?;
-    let (times, limit) = (
-        time_params([("since", args.since), ("until", args.until)]),
-        args.limit.unwrap_or(DEFAULT_LIMIT),
-    );
+    let times = time_params([("since", args.since), ("until", args.until)]);
+    let limit = args.limit.unwrap_or(DEFAULT_LIMIT);
     let ([symbol], None) = (&args.symbol[..], args.interval) else {
         if args.min_position.is_some() {
             return Err(Failure::usage("--min-position needs a single symbol"));
         }
-        let sources = SourceArgs {
-            symbols: args.symbol,
-            venues: vec![args.venue.unwrap_or("kraken".to_owned())],
-        }
-        .query();
-        let limit = if args.limit.is_none() && args.since.is_some() {
-            String::new()
-        } else {
-            format!("&limit={limit}")
-        };
+        let venues = vec![args.venue.unwrap_or("kraken".to_owned())];
+        let sources = SourceArgs { symbols: args.symbol, venues }.query();
+        let is_unlimited = args.limit.is_none() && args.since.is_some();
+        let limit = if is_unlimited { String::new() } else { format!("&limit={limit}") };
         let interval = args.interval.unwrap_or(Interval::Minute).as_str();
         let path = format!("/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}");
         let candles = read_whole(&worker, &path).await?;
-        if let Some(max) =
-            args.max_staleness.map(Millis::from).filter(|max| candles.origin.staleness > *max)
-        {
-            let detail = format!(
-                "the data is {} old, and the request allows at most {max}",
-                candles.origin.staleness
-            );
-            return Err(Failure::Refused(Box::new(Problem {
-                status: 409,
-                detail,
-                ..Problem::default()
-            })));
+        let age = candles.origin.staleness;
+        if let Some(max) = args.max_staleness.map(Millis::from).filter(|max| age > *max) {
+            let detail = format!("the data is {age} old, and the request allows at most {max}");
+            let problem = Problem { status: 409, detail, ..Problem::default() };
+            return Err(Failure::Refused(Box::new(problem)));
         }
         context.show(&candles, |candles, screen| interval_table(candles, &screen.terminal))?;
         return Ok(Exit::Done);
     };
-    let (symbol, venue) = (
-        query(symbol.as_str()),
-        args.venue.map(|it| format!("&venue={}", query(&it.to_lowercase()))).unwrap_or_default(),
-    );
+    let venue = args.venue.map(|it| format!("&venue={}", query(&it.to_lowercase())));
+    let (symbol, venue) = (query(symbol.as_str()), venue.unwrap_or_default());
     let mut path = format!("/v1/warm/candles?{group}&symbol={symbol}&limit={limit}{venue}{times}");
     if let Some(position) = args.min_position {
-        path.push_str(&format!(
-            "&min_position={position}&wait_ms={}",
-            MIN_POSITION_TIMEOUT.as_millis()
-        ));
+        let wait_ms = MIN_POSITION_TIMEOUT.as_millis();
+        path.push_str(&format!("&min_position={position}&wait_ms={wait_ms}"));
     }
     if let Some(span) = args.max_staleness {
         path.push_str(&format!("&max_staleness_ms={}", span.as_millis()));
@@ -120,10 +98,7 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
 
 async fn read_whole(worker: &Client, path: &str) -> Result<DataCandles, Failure> {
     let (mut parts, mut body) = (worker.download(path).await?, Vec::new());
-    let incomplete = |cause| Failure::Check {
-        message: format!("the response is incomplete: {cause}"),
-        hint: None,
-    };
+    let incomplete = |cause| Failure::check(format!("the response is incomplete: {cause}"));
     while let Some(part) = parts.try_next().await.map_err(incomplete)? {
         body.extend(part);
         if body.len() > RESPONSE_BYTES_MAX {
@@ -145,20 +120,26 @@ fn interval_table(candles: &DataCandles, facts: &TerminalInfo) -> String {
     if candles.rows.is_empty() {
         return origin_line(&candles.origin) + "no rows\n";
     }
-    let mut table = TITLES.into_iter().fold(Table::default(), Table::column);
+    let mut table = Table::new(&TITLES);
     for it in &candles.rows {
         let state = match (it.closed, it.complete) {
             (false, _) => "open".to_owned(),
             (true, true) => "closed".to_owned(),
             (true, false) => format!("closed, {}", incomplete_label(&it.reason)),
         };
-        let mut cells = vec![format_time(it.time).into()];
-        cells.extend(
-            [&it.venue, &it.symbol, &it.open, &it.high, &it.low, &it.close, &it.volume]
-                .map(Into::into),
-        );
-        cells.extend([it.trades.into(), state.into()]);
-        table.row(cells);
+        let DataCandle { venue, symbol, open, high, low, close, volume, trades, .. } = it;
+        table.row(&[
+            &format_time(it.time),
+            venue,
+            symbol,
+            open,
+            high,
+            low,
+            close,
+            volume,
+            trades,
+            &state,
+        ]);
     }
     origin_line(&candles.origin) + &table.draw(facts)
 }
@@ -182,7 +163,7 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
     if candles.rows.is_empty() {
         return text + "no rows\n";
     }
-    let mut table = TITLES.into_iter().fold(Table::default(), Table::column);
+    let mut table = Table::new(&TITLES);
     for row in &candles.rows {
         let mut state = match row.revision {
             0 => row.state.clone(),
@@ -192,18 +173,9 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
             state.push_str(&format!(", {}", incomplete_label(&row.reason)));
         }
         row.clock.iter().for_each(|clock| state.push_str(&format!(", clock {clock}")));
-        table.row(vec![
-            format_time(row.open_time).into(),
-            (&row.venue).into(),
-            (&row.symbol).into(),
-            (&row.open).into(),
-            (&row.high).into(),
-            (&row.low).into(),
-            (&row.close).into(),
-            (&row.volume).into(),
-            row.trades.into(),
-            state.into(),
-        ]);
+        let CandleRow { venue, symbol, open, high, low, close, volume, trades, .. } = row;
+        let opened = format_time(row.open_time);
+        table.row(&[&opened, venue, symbol, open, high, low, close, volume, trades, &state]);
     }
     text.push_str(&table.draw(facts));
     text

@@ -1,13 +1,11 @@
 //! `warm scan`: ranks symbols by their returns or another factor.
 
-use crate::CommandResult;
 use crate::commands::selection::{CopyArgs, SourceArgs, origin_line};
-use crate::invocation::Context;
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_archive::responses::{DataFactors, FactorRow};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_view::client::query;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::{change, price};
 use cryptorun_view::terminal::TerminalInfo;
@@ -68,7 +66,7 @@ fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
         "VENUE", "SYMBOL", "PRICE", "1H", "4H", "12H", "24H", "7D", "RSI", "ATR", "VWAP", "RVOL",
         "INPUT",
     ];
-    let mut table = titles.into_iter().fold(Table::default(), Table::column);
+    let mut table = Table::new(&titles);
     let shown = |value: Option<f64>, text: fn(f64) -> String| {
         Cell::from(value.map_or("–".to_owned(), text))
     };
@@ -83,7 +81,7 @@ fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
             shown(it.relative_volume, |it| format!("{it:.2}")),
             input_cell(it),
         ]);
-        table.row(cells);
+        table.push(cells);
     }
     origin_line(&factors.origin) + &table.draw(facts)
 }

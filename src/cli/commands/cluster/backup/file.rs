@@ -3,11 +3,11 @@
 //! The reader checks all lines against the trailer's hash before it returns any data. [`crate::output::line_file`]
 //! writes the file.
 
+use crate::Failure;
 use crate::output::line_file::{LineHashChain, file_error};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::Backup;
-use cryptorun_view::failure::Failure;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{BufRead, BufReader};

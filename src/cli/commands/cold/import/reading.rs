@@ -1,5 +1,6 @@
 //! Reads import files: one pass to validate them, and a second to send their rows.
 
+use crate::Failure;
 use bytes::Bytes;
 use cryptorun_archive::file::SCALE;
 use cryptorun_archive::import::batch::{Group, encode};
@@ -42,7 +43,7 @@ impl InputFilter {
 }
 
 /// Result of validating one file.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct FileReport {
     pub file: String,
     #[serde(skip)]
@@ -121,28 +122,14 @@ pub fn check(
     done: &AtomicU64,
 ) -> (Vec<FileReport>, IdRuns) {
     let mut runs = IdRuns::default();
-    let report = |file: String| FileReport {
-        file,
-        source: None,
-        understood: None,
-        rows: 0,
-        first: None,
-        last: None,
-        refused: 0,
-        refusals: Vec::new(),
-        repeated: BTreeMap::new(),
-        is_empty: false,
-    };
+    let report = |file: String| FileReport { file, ..FileReport::default() };
     let selected = list_import_files(path).and_then(|mut all| {
         let is_by_pair = is_by_pair(&all, options);
         all.retain(|part| filter.selects(part));
         if all.is_empty() && !filter.members.is_empty() {
             let hint = Some("list its members with unzip -l".to_owned());
-            return Err(ImportError {
-                line: None,
-                reason: "no member matches --member".to_owned(),
-                hint,
-            });
+            let reason = "no member matches --member".to_owned();
+            return Err(ImportError { line: None, reason, hint });
         }
         Ok((all, is_by_pair))
     });
@@ -215,12 +202,10 @@ fn scan_rows(
         }
         report.rows += 1;
         match &mut numbers {
-            Some(numbers) => numbers
-                .add(trade.clone())
-                .map_err(to_import_error)?
-                .iter()
-                .flatten()
-                .for_each(|it| runs.add(it)),
+            Some(numbers) => {
+                let batches = numbers.add(trade.clone()).map_err(to_import_error)?;
+                batches.iter().flatten().for_each(|group| runs.add(group));
+            }
             None => order_detector.add(&trade).map_err(to_import_error)?,
         }
         last = Some(trade);
@@ -243,7 +228,7 @@ pub fn send(
     options: &ImportOptions,
     done: &AtomicU64,
     to: &dyn Fn(Bytes) -> bool,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let ValidatedInput { part, order, .. } = source;
     let out = |batches: Vec<Vec<Group>>| batches.iter().all(|batch| to(encode(batch).into()));
     let read = part.read(done, |body| {
@@ -261,7 +246,7 @@ pub fn send(
         out(collector.finish().map_err(to_import_error)?);
         Ok(())
     });
-    read.map_err(|refused| format!("{}: {refused}", part.name))
+    read.map_err(|refused| Failure::usage(format!("{}: {refused}", part.name)))
 }
 
 fn to_import_error(reason: CollectError) -> ImportError {

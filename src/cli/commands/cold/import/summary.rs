@@ -2,10 +2,10 @@
 
 use super::Report;
 use super::reading::{FileReport, ImportProblem, RowPreview};
+use crate::Failure;
 use crate::output::screen::Screen;
 use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::rows::DetectedFormat;
-use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{format_time, one_line};
 use std::fmt::Write;
@@ -16,13 +16,10 @@ pub fn report(report: &Report, screen: &Screen) -> String {
         report.files.iter().for_each(|it| file(&mut text, it));
     }
     if !report.sources.is_empty() {
-        let mut table = Table::default();
-        for title in ["SOURCE", "NEW", "KNOWN", "LEFT OUT"] {
-            table = table.column(title);
-        }
+        let mut table = Table::new(&["SOURCE", "NEW", "KNOWN", "LEFT OUT"]);
         for it in &report.sources {
             let skipped = it.overlapping + it.conflicting + it.repeated;
-            table.row(vec![(&it.source).into(), it.new.into(), it.known.into(), skipped.into()]);
+            table.row(&[&it.source, &it.new, &it.known, &skipped]);
         }
         text.push_str(&table.draw(&screen.terminal));
     }

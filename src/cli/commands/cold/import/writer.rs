@@ -1,12 +1,13 @@
 //! Sends requests to the worker that writes a cold scope, and follows the scope when it moves.
 
 use crate::commands::cold::REQUEST_TIMEOUT;
-use crate::invocation::Context;
+use crate::commands::warm::find_worker;
+use crate::{Context, Failure};
 use bytes::Bytes;
 use cryptorun_archive::responses::ImportProgress;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_view::client::query;
-use cryptorun_view::failure::Failure;
+use cryptorun_view::failure::FailedEndpoint;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -60,16 +61,12 @@ impl ColdHolderClient {
             };
             if !is_transient || begun.elapsed() > HOLDER_CHANGE_TIMEOUT {
                 return Err(match failure {
-                    Failure::Check { message, .. } => Failure::Unreachable {
-                        tried: vec![cryptorun_client::api::FailedEndpoint {
-                            endpoint: self.scope.to_string(),
-                            cause: message,
-                        }],
-                        hint: Some(
-                            "see why with `cryptorun status`, then run this command again"
-                                .to_owned(),
-                        ),
-                    },
+                    Failure::Check { message: cause, .. } => {
+                        let tried =
+                            vec![FailedEndpoint { endpoint: self.scope.to_string(), cause }];
+                        let hint = "see why with `cryptorun status`, then run this command again";
+                        Failure::Unreachable { tried, hint: Some(hint.to_owned()) }
+                    }
                     other => other,
                 });
             }
@@ -91,8 +88,7 @@ impl ColdHolderClient {
         let worker = match self.worker.take() {
             Some(worker) => worker,
             None => {
-                let (worker, scope) =
-                    crate::commands::warm::find_worker(&self.scope, None, context).await?;
+                let (worker, scope) = find_worker(&self.scope, None, context).await?;
                 self.scope = scope;
                 worker
             }
