@@ -21,7 +21,6 @@ pub mod network;
 mod next_index;
 pub mod node;
 pub mod probe;
-mod promise;
 pub mod propose;
 pub mod read;
 mod recovery;
@@ -33,6 +32,7 @@ pub mod state_machine;
 pub mod state_store;
 mod tasks;
 pub mod types;
+mod vote_promise;
 
 pub use cluster_clock::ClusterClock;
 pub use disk_id::DiskId;

@@ -5,8 +5,8 @@
 //!
 //! Invariant: a lease is handed over or released only while no [`Tenure`] exists.
 
+mod candidate_state;
 mod job;
-mod standing;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +16,7 @@ use crate::session::client::{Participant, SessionClient};
 use crate::session::clock_rate::watch_clocks;
 use crate::session::control::{Caller, HttpsControl};
 use crate::session::state::SessionState;
+use candidate_state::{CandidateState, ChangeWatcher};
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
@@ -27,7 +28,6 @@ use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::https::HttpsClient;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::tls::{Expect, TlsStore};
-use standing::{CandidateState, ChangeWatcher};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

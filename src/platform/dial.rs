@@ -3,7 +3,7 @@
 //!
 //! Servers are verified against the system's CAs and Mozilla's. Tests inject a pipe instead.
 
-mod paced;
+mod polled;
 mod proxy;
 
 use std::io;
@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use self::paced::PolledStream;
+use self::polled::PolledStream;
 use crate::addresses::{CONNECT_STAGGER, race_addresses};
 
 /// `User-Agent` header sent to venues and webhooks.

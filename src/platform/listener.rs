@@ -37,7 +37,7 @@ use crate::tls::{ServerStream, ServerTls};
 #[cfg(test)]
 mod accept_tests;
 mod body;
-mod holder;
+mod port_owner;
 mod serve;
 #[cfg(test)]
 mod tests;
@@ -103,7 +103,7 @@ pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
 async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), ListenError> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => {
-            let by = holder::describe_port_owner(addr.port());
+            let by = port_owner::describe_port_owner(addr.port());
             ListenError::Taken { addr, by: by.unwrap_or_else(|| "another process".to_owned()) }
         }
         io::ErrorKind::PermissionDenied => ListenError::Denied { addr, source },

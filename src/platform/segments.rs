@@ -45,9 +45,9 @@ pub(crate) mod decoders;
 mod driver;
 mod error;
 mod format;
-mod mend;
 mod read;
 mod recover;
+mod repair;
 mod space;
 mod spare;
 mod writer;
@@ -66,7 +66,7 @@ use crate::spawn::Spawn;
 use driver::SharedLogState;
 pub use error::{NoSpace, SegmentLogFailure, SegmentOpenError, SegmentReadError};
 pub use format::{MAX_KIND, Owner};
-pub use mend::{RepairedSegment, repair_closed_log};
+pub use repair::{RepairedSegment, repair_closed_log};
 pub use writer::BatchBuffer;
 
 /// A position in the log, in append order. The default precedes every record.

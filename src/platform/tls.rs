@@ -46,12 +46,12 @@ mod checkpoint;
 mod credentials;
 mod dial;
 mod expect;
+mod explain;
 mod material;
 mod refusals;
 mod revocation;
 #[cfg(test)]
 mod tests;
-mod unusable;
 mod verify;
 
 /// Interval between checks for changed credential files. Certificates are renewed hours before they expire.

@@ -4,7 +4,7 @@
 //! started, or at most `wait` before. Each run needs a grant, so two processes that start within `wait` of each other
 //! never both run.
 
-use super::standing::ChangeWatcher;
+use super::candidate_state::ChangeWatcher;
 use super::{Candidate, LeaseError, Tenure};
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::application::JobState;

@@ -10,8 +10,8 @@ use tokio::sync::{Notify, watch};
 
 use super::error::{FileFailure, IoContext};
 use super::format::{MAX_KIND, Owner, file_name};
-use super::mend::{Layout, RepairedSegment, SegmentPosition, SegmentRepairer, damaged_file_name};
 use super::recover::{Recovered, Segment};
+use super::repair::{Layout, RepairedSegment, SegmentPosition, SegmentRepairer, damaged_file_name};
 use super::space::{DISK_FULL_RETRY_INTERVAL, SpaceMonitor};
 use super::spare::Spares;
 use super::writer::{SegmentWriter, WrittenBatch, record_bytes};

@@ -2,8 +2,8 @@
 
 mod crash;
 mod damage;
-mod mend;
 mod model;
+mod repair;
 mod space;
 
 use std::path::Path;

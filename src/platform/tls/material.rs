@@ -20,7 +20,7 @@ use crate::pem::{PemBlocks, PemError};
 
 use super::revocation::{crl_layers, without_revoked};
 use super::verify::{ClientVerifier, ServerVerifier, not_after_unix_s, spiffe_of};
-use super::{Expect, Mismatch, Protocol, Refusals, TlsFiles, unusable};
+use super::{Expect, Mismatch, Protocol, Refusals, TlsFiles, explain};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -160,7 +160,7 @@ impl Material {
         let Self { own, id, files, .. } = self;
         found.map_err(|error| TlsError::NotValid {
             cert: files.cert.clone(),
-            why: unusable::explain_certificate_error(&error, &own.cert, id, files, now),
+            why: explain::explain_certificate_error(&error, &own.cert, id, files, now),
         })
     }
 
@@ -295,7 +295,7 @@ fn read_crls(
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let held = PemBlocks::read(path)?;
     if let Some(other) = held.certificates.iter().find(|cert| !authorities.contains(cert)) {
-        return Err(TlsError::NoList { path: path.to_owned(), name: unusable::name_of(other) });
+        return Err(TlsError::NoList { path: path.to_owned(), name: explain::name_of(other) });
     }
     require_non_empty(&held.crls, path, "revocation list")?;
     Ok(held.crls)
@@ -348,7 +348,7 @@ fn match_key_and_chain(
     }
     let key = files.key.clone();
     Err(match unusable {
-        Some(error) => TlsError::KeyKind { key, why: unusable::explain_key_error(&error, &chain) },
+        Some(error) => TlsError::KeyKind { key, why: explain::explain_key_error(&error, &chain) },
         None => TlsError::Key { key, cert: files.cert.clone() },
     })
 }
