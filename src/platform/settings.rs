@@ -387,10 +387,10 @@ impl Reader {
     }
 
     fn child_reader(&self, path: String, value: Value) -> Reader {
-        if !value.is_mapping() && !value.is_null() {
+        if !matches!(value, Value::Mapping(_) | Value::Null) {
             self.reject(&path, &value, "must be a mapping of keys to values");
         }
-        let value = Some(value).filter(Value::is_mapping);
+        let value = matches!(value, Value::Mapping(_)).then_some(value);
         Reader { value, path, state: Rc::clone(&self.state) }
     }
 
@@ -398,7 +398,7 @@ impl Reader {
         let path = self.join(key);
         self.mark_requested(&path, true);
         let Some(value) = self.peek(key) else { return Vec::new() };
-        let Some(items) = value.as_sequence() else {
+        let Value::Sequence(items) = value else {
             self.reject(&path, value, "must be a list");
             return Vec::new();
         };
