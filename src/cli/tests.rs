@@ -6,6 +6,7 @@ mod compliance;
 mod config;
 mod files;
 mod grammar;
+mod harness;
 mod import;
 mod lost_region;
 mod names;
@@ -17,6 +18,5 @@ mod reconcile;
 mod rendering;
 mod slo;
 mod tls;
-mod world;
 
 use cryptorun_view::fixtures;

@@ -1,7 +1,7 @@
 //! Tests of listing, reporting, exporting and proving audit entries.
 
 use super::fixtures::{NOW, at, done, problem, promotion, promotion_status};
-use super::world::{CliOutput, MockCluster, run, run_offline, run_on, serve};
+use super::harness::{CliOutput, MockCluster, run, run_offline, run_on, serve};
 use crate::commands::audit::file::ExportReader;
 use axum::Json;
 use axum::extract::Query;

@@ -1,7 +1,7 @@
 //! Tests of the client against endpoints that redirect, are down, refuse, or lose the response.
 
 use super::fixtures::{problem, promotion, promotion_status, status};
-use super::world::{MockCluster, Node, assert_contains, run, serve};
+use super::harness::{MockCluster, Node, assert_contains, run, serve};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};

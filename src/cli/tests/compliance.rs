@@ -2,7 +2,7 @@
 
 use super::fixtures;
 use super::rendering::sessions;
-use super::world::{MockCluster, run, serve};
+use super::harness::{MockCluster, run, serve};
 use cryptorun_core::wire::SessionStatus;
 use cryptorun_view::exit::Exit;
 

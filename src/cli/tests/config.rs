@@ -1,7 +1,7 @@
 //! Tests of `config diff`, `config apply` and `config explain`.
 
 use super::fixtures;
-use super::world::{MockCluster, assert_contains, run, serve};
+use super::harness::{MockCluster, assert_contains, run, serve};
 use axum::routing::post;
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;

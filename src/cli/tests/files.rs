@@ -1,7 +1,7 @@
 //! Tests of settings files, audit chain verification and shell completions.
 
 use super::audit::entry;
-use super::world::{MockCluster, assert_contains, run, serve};
+use super::harness::{MockCluster, assert_contains, run, serve};
 use axum::Json;
 use axum::extract::Query;
 use axum::routing::{get, post};

@@ -1,6 +1,6 @@
 //! Tests of command-line parsing.
 
-use super::world::Program;
+use super::harness::Program;
 use clap::{CommandFactory, Parser};
 use cryptorun_view::args::TimeWindow;
 

@@ -2,7 +2,7 @@
 
 use super::fixtures;
 use super::rendering::{regions, sessions};
-use super::world::{MockCluster, Node, run, serve};
+use super::harness::{MockCluster, Node, run, serve};
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::routing::get;

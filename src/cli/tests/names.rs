@@ -1,7 +1,7 @@
 //! Tests of name resolution: letter case, full names and typos.
 
 use super::fixtures::{config, promotion, promotion_status, status, warm};
-use super::world::{MockCluster, Node, run, serve};
+use super::harness::{MockCluster, Node, run, serve};
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};

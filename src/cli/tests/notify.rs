@@ -1,7 +1,7 @@
 //! Tests of the output of `notify`, and of notifications in a promotion's history.
 
 use super::fixtures::{at, promotion, promotion_status, read_at};
-use super::world::{MockCluster, run, serve};
+use super::harness::{MockCluster, run, serve};
 use axum::routing::post;
 use axum::{Json, Router};
 use cryptorun_core::machine::silence::Silence;

@@ -1,7 +1,7 @@
 //! Tests of output handling: a full disk, a closed pipe, untrusted text and suggested commands.
 
 use super::fixtures::{decision, promotion, promotion_status, status};
-use super::world::{MockCluster, assert_contains, run, run_to, serve};
+use super::harness::{MockCluster, assert_contains, run, run_to, serve};
 use axum::Json;
 use axum::routing::{get, post};
 use cryptorun_core::model::command::Outcome;

@@ -1,7 +1,7 @@
 //! Tests of requesting, approving and following promotions.
 
 use super::fixtures::{at, done, dry_run, problem, promotion, promotion_status, running, status};
-use super::world::{MockCluster, assert_contains, run, run_on, serve};
+use super::harness::{MockCluster, assert_contains, run, run_on, serve};
 use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::StatusCode;

@@ -1,7 +1,7 @@
 //! Tests of signed checkpoints and short proofs, which are verified with the CA certificate.
 
 use super::audit::entry;
-use super::world::{assert_contains, run, run_offline};
+use super::harness::{assert_contains, run, run_offline};
 use cryptorun_core::model::audit::{
     AuditEntry, AuditHead, Checkpoint, MerkleTree, Proof, ProofBuilder, Signed,
 };

@@ -2,7 +2,7 @@
 
 use super::fixtures::{NOW, at, fork, region, warm};
 use super::rendering::sessions;
-use super::world::{MockCluster, Node, assert_contains, run, serve};
+use super::harness::{MockCluster, Node, assert_contains, run, serve};
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::reconcile::{End, Fates, Order, Reconciliation};

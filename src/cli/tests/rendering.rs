@@ -5,7 +5,7 @@ use super::fixtures::{
     self, done, dry_run, explanation, promotion, promotion_status, region_lost_status, status,
 };
 use super::reconcile::row;
-use super::world::{CliOutput, MockCluster, Node, assert_contains, run, run_on, serve};
+use super::harness::{CliOutput, MockCluster, Node, assert_contains, run, run_on, serve};
 use crate::output::screen::Screen;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};

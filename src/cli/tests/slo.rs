@@ -1,7 +1,7 @@
 //! Tests of the output and exit code of `slo`.
 
 use super::fixtures;
-use super::world::{MockCluster, run, serve};
+use super::harness::{MockCluster, run, serve};
 use cryptorun_core::model::report::RegionReport;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::region::Link;

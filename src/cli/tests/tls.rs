@@ -1,7 +1,7 @@
 //! Tests of the client over real sockets with mutual TLS.
 
 use super::fixtures::status;
-use super::world::{CliOutput, assert_contains, run_with, serve};
+use super::harness::{CliOutput, assert_contains, run_with, serve};
 use axum::extract::ConnectInfo;
 use axum::routing::get;
 use axum::{Json, Router};

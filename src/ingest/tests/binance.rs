@@ -1,6 +1,6 @@
 //! Tests of the Binance adapter, mostly with recorded frames of binance.com and Binance.US.
 
-use super::desk::{IntakeHarness, recorded_lines};
+use super::harness::{IntakeHarness, recorded_lines};
 use super::samples;
 use crate::binance::Binance;
 use crate::decimal::parse_fixed;

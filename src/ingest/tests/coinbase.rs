@@ -1,6 +1,6 @@
 //! Tests of the Coinbase adapter. Recordings of Coinbase's other feed are wrapped in Advanced Trade envelopes.
 
-use super::desk::{IntakeHarness, recorded_lines};
+use super::harness::{IntakeHarness, recorded_lines};
 use super::samples;
 use crate::coinbase::Coinbase;
 use crate::decimal::parse_fixed;

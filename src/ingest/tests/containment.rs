@@ -1,6 +1,6 @@
 //! Tests that one pair's faults do not affect other pairs, and that a quiet pair is healthy. They use a manual clock.
 
-use super::desk::IntakeHarness;
+use super::harness::IntakeHarness;
 use crate::binance::Binance;
 use crate::book::Book;
 use crate::feed::{FeedEvent, SetAsideCause, SymbolState};

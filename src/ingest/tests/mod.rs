@@ -3,9 +3,9 @@
 mod binance;
 mod coinbase;
 mod containment;
-mod desk;
+mod damaged_input;
+mod harness;
 mod history;
-mod mutation;
 mod numbering;
 mod okx;
 mod region_updates;

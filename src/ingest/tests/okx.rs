@@ -1,6 +1,6 @@
 //! Tests of the OKX adapter, partly with frames of OKX and Okcoin that were recorded while they still had checksums.
 
-use super::desk::{IntakeHarness, recorded_lines};
+use super::harness::{IntakeHarness, recorded_lines};
 use super::samples;
 use crate::feed::{BookGap, ConnectionPhase, FeedGap, SymbolState};
 use crate::intake::FetchKind;

@@ -1,6 +1,6 @@
 //! Tests of subscribing to many pairs at a venue that rate-limits, rejects or delays requests.
 
-use super::desk::IntakeHarness;
+use super::harness::IntakeHarness;
 use crate::binance::Binance;
 use crate::intake::FetchKind;
 use crate::kraken::Kraken;
