@@ -1,7 +1,7 @@
 //! Publishes to Apache Kafka. Kafka does not deduplicate by message id, so after connecting and after every failure,
 //! the topic's newest messages are read, and those are not sent again.
 
-use crate::{Broker, BrokerMessage, KafkaSettings};
+use crate::{Broker, BrokerError, BrokerMessage, KafkaSettings, read_file};
 use async_trait::async_trait;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -42,7 +42,7 @@ enum StoredIds {
     CaughtUp,
 }
 
-pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String> {
+pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, BrokerError> {
     let mut config = ClientConfig::new();
     config.set("client.id", "cryptorun");
     if let Some(path) = &settings.properties {
@@ -53,7 +53,7 @@ pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String
     config.set("bootstrap.servers", settings.brokers.join(","));
     // Makes the broker store a message once, and in order, even if the producer retries it.
     config.set("enable.idempotence", "true");
-    let producer = config.create().map_err(|error: KafkaError| error.to_string())?;
+    let producer = config.create().map_err(BrokerError::client)?;
     let topic = settings.topic.clone();
     let kafka = Kafka { config, topic, producer, stored_ids: Mutex::new(StoredIds::Unknown) };
     kafka.load_stored_ids(&mut *kafka.stored_ids.lock().await).await?;
@@ -61,15 +61,13 @@ pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String
 }
 
 /// Reads a librdkafka properties file with one `name=value` per line.
-fn read_properties(path: &Path) -> Result<Vec<(String, String)>, String> {
-    let text = std::fs::read_to_string(path);
-    let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+fn read_properties(path: &Path) -> Result<Vec<(String, String)>, BrokerError> {
+    let text = read_file(path)?;
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let property = |(at, line): (usize, &str)| {
-        let (name, value) = line
-            .split_once('=')
-            .ok_or_else(|| format!("{} line {}: no name=value", path.display(), at + 1))?;
+        let invalid = || format!("{} line {}: no name=value", path.display(), at + 1);
+        let (name, value) = line.split_once('=').ok_or_else(|| BrokerError::Client(invalid()))?;
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     };
     lines.map(property).collect()
@@ -77,12 +75,12 @@ fn read_properties(path: &Path) -> Result<Vec<(String, String)>, String> {
 
 impl Kafka {
     /// Loads the ids of the topic's newest messages, if they are unknown.
-    async fn load_stored_ids(&self, stored_ids: &mut StoredIds) -> Result<(), String> {
+    async fn load_stored_ids(&self, stored_ids: &mut StoredIds) -> Result<(), BrokerError> {
         if let StoredIds::Unknown = stored_ids {
             let (config, topic) = (self.config.clone(), self.topic.clone());
             let newest =
                 tokio::task::spawn_blocking(move || read_newest_ids(&config, &topic)).await;
-            let newest = newest.map_err(|error| error.to_string())?;
+            let newest = newest.map_err(BrokerError::client)?;
             let unreadable = |error: KafkaError| {
                 let hint = match error.rdkafka_error_code() {
                     Some(RDKafkaErrorCode::TopicAuthorizationFailed) => {
@@ -92,12 +90,12 @@ impl Kafka {
                 };
                 format!("cannot read topic {} to detect duplicates{hint}: {error}", self.topic)
             };
-            *stored_ids = StoredIds::Ids(newest.map_err(unreadable)?);
+            *stored_ids = StoredIds::Ids(newest.map_err(unreadable).map_err(BrokerError::Client)?);
         }
         Ok(())
     }
 
-    async fn send(&self, messages: &[&BrokerMessage]) -> Result<(), String> {
+    async fn send(&self, messages: &[&BrokerMessage]) -> Result<(), BrokerError> {
         let mut stored = Vec::with_capacity(messages.len());
         for BrokerMessage { id, subject, headers, body } in messages {
             let id = Header { key: ID_HEADER, value: Some(id) };
@@ -107,11 +105,11 @@ impl Kafka {
             }
             let record = FutureRecord::to(&self.topic).key(subject).payload(&**body).headers(all);
             let sent = self.producer.send_result(record);
-            stored.push(sent.map_err(|(error, _)| error.to_string())?);
+            stored.push(sent.map_err(|(error, _)| BrokerError::client(error))?);
         }
         for stored in stored {
-            let stored = stored.await.map_err(|error| error.to_string())?;
-            stored.map_err(|(error, _)| error.to_string())?;
+            let stored = stored.await.map_err(BrokerError::client)?;
+            stored.map_err(|(error, _)| BrokerError::client(error))?;
         }
         Ok(())
     }
@@ -119,7 +117,7 @@ impl Kafka {
 
 #[async_trait]
 impl Broker for Kafka {
-    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), String> {
+    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), BrokerError> {
         let mut stored_ids = self.stored_ids.lock().await;
         self.load_stored_ids(&mut stored_ids).await?;
         let is_new = |message: &&BrokerMessage| match &*stored_ids {

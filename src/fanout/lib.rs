@@ -27,13 +27,31 @@ pub struct BrokerMessage {
     pub body: Bytes,
 }
 
+/// A failure to connect or publish. The caller drops the client, connects again and resends.
+#[derive(Debug, thiserror::Error)]
+pub enum BrokerError {
+    #[error("this program was built without it")]
+    NotBuiltIn,
+    #[error("cannot read {}: {error}", path.display())]
+    Unreadable { path: PathBuf, error: std::io::Error },
+    /// A failure of the broker's client library, or a setting that it cannot use, in words for the operator.
+    #[error("{0}")]
+    Client(String),
+}
+
+impl BrokerError {
+    pub fn client(error: impl std::fmt::Display) -> Self {
+        Self::Client(error.to_string())
+    }
+}
+
 #[async_trait]
 pub trait Broker: Send + Sync {
     /// Stores the messages in order, skipping those that the broker already has.
     ///
     /// # Errors
     /// Some messages may have been stored, and this client may be unusable: connect again and resend all of them.
-    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), String>;
+    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), BrokerError>;
 
     /// Describes each setting of the broker that weakens the delivery guarantees.
     fn warnings(&self) -> Vec<String> {
@@ -107,14 +125,20 @@ impl BrokerTarget {
     ///
     /// # Errors
     /// The connection failed, or this program was built without support for the broker.
-    pub async fn connect(&self) -> Result<Arc<dyn Broker>, String> {
+    pub async fn connect(&self) -> Result<Arc<dyn Broker>, BrokerError> {
         match self {
             #[cfg(feature = "nats")]
             Self::Nats(settings) => nats::connect(settings).await,
             #[cfg(feature = "kafka")]
             Self::Kafka(settings) => kafka::connect(settings).await,
             #[cfg(not(all(feature = "nats", feature = "kafka")))]
-            _ => Err("this program was built without it".to_owned()),
+            _ => Err(BrokerError::NotBuiltIn),
         }
     }
+}
+
+#[cfg(any(feature = "nats", feature = "kafka"))]
+fn read_file(path: &std::path::Path) -> Result<String, BrokerError> {
+    std::fs::read_to_string(path)
+        .map_err(|error| BrokerError::Unreadable { path: path.into(), error })
 }

@@ -1,13 +1,14 @@
 //! Publishes to NATS JetStream.
 
-use crate::{Broker, BrokerMessage, ClientCertificate, NatsLogin, NatsSettings};
+use crate::{
+    Broker, BrokerError, BrokerMessage, ClientCertificate, NatsLogin, NatsSettings, read_file,
+};
 use async_nats::ConnectOptions;
 use async_nats::jetstream::context::PublishError;
 use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::stream::Config;
 use async_nats::jetstream::{self, Context};
 use async_trait::async_trait;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,10 +25,11 @@ struct Nats {
     warnings: Vec<String>,
 }
 
-pub async fn connect(settings: &NatsSettings) -> Result<Arc<dyn Broker>, String> {
+pub async fn connect(settings: &NatsSettings) -> Result<Arc<dyn Broker>, BrokerError> {
     let NatsSettings { url, stream, subject, .. } = settings;
     let client = options(settings)?.connect(url).await;
-    let client = client.map_err(|error| format!("cannot connect to {url}: {error}"))?;
+    let client =
+        client.map_err(|error| BrokerError::Client(format!("cannot connect to {url}: {error}")))?;
     let context = jetstream::new(client);
     let wanted = Config {
         name: stream.clone(),
@@ -39,21 +41,24 @@ pub async fn connect(settings: &NatsSettings) -> Result<Arc<dyn Broker>, String>
         ..Config::default()
     };
     let opened = context.get_or_create_stream(wanted.clone()).await;
-    let opened = opened.map_err(|error| format!("cannot open stream {stream}: {error}"))?;
+    let opened = opened
+        .map_err(|error| BrokerError::Client(format!("cannot open stream {stream}: {error}")))?;
     let warnings = config_warnings(&opened.cached_info().config, &wanted);
     Ok(Arc::new(Nats { context, subject: subject.clone(), warnings }))
 }
 
-fn options(settings: &NatsSettings) -> Result<ConnectOptions, String> {
+fn options(settings: &NatsSettings) -> Result<ConnectOptions, BrokerError> {
     let options = ConnectOptions::new().name("cryptorun");
     let mut options = match &settings.login {
         None => options,
-        Some(NatsLogin::Credentials(file)) => options
-            .credentials(&read_secret(file)?)
-            .map_err(|error| format!("cannot parse {}: {error}", file.display()))?,
-        Some(NatsLogin::Token(file)) => options.token(read_secret(file)?.trim().to_owned()),
+        Some(NatsLogin::Credentials(file)) => {
+            options.credentials(&read_file(file)?).map_err(|error| {
+                BrokerError::Client(format!("cannot parse {}: {error}", file.display()))
+            })?
+        }
+        Some(NatsLogin::Token(file)) => options.token(read_file(file)?.trim().to_owned()),
         Some(NatsLogin::Password { user, file }) => {
-            options.user_and_password(user.clone(), read_secret(file)?.trim().to_owned())
+            options.user_and_password(user.clone(), read_file(file)?.trim().to_owned())
         }
     };
     if let Some(ClientCertificate { cert, key }) = settings.client_certificate.clone() {
@@ -63,11 +68,6 @@ fn options(settings: &NatsSettings) -> Result<ConnectOptions, String> {
         options = options.add_root_certificates(ca.clone());
     }
     Ok(options)
-}
-
-fn read_secret(file: &Path) -> Result<String, String> {
-    std::fs::read_to_string(file)
-        .map_err(|error| format!("cannot read {}: {error}", file.display()))
 }
 
 /// Describes where an existing stream is weaker than the one that the worker would have created.
@@ -109,10 +109,10 @@ impl Nats {
 
 #[async_trait]
 impl Broker for Nats {
-    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), String> {
+    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), BrokerError> {
         let sent = tokio::time::timeout(PUBLISH_TIMEOUT, self.send(messages)).await;
-        let sent = sent.map_err(|_| format!("no acknowledgement within {PUBLISH_TIMEOUT:?}"))?;
-        sent.map_err(|error| error.to_string())
+        let timed_out = || format!("no acknowledgement within {PUBLISH_TIMEOUT:?}");
+        sent.map_err(|_| BrokerError::Client(timed_out()))?.map_err(BrokerError::client)
     }
 
     fn warnings(&self) -> Vec<String> {

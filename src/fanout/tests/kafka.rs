@@ -48,6 +48,13 @@ fn stored(brokers: &str) -> Vec<(String, u64)> {
     all
 }
 
+async fn sorted_ids(brokers: String) -> Vec<u64> {
+    let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
+    let mut ids: Vec<u64> = all.into_iter().map(|(_, id)| id).collect();
+    ids.sort_unstable();
+    ids
+}
+
 fn cluster(
     properties: Option<PathBuf>,
 ) -> (MockCluster<'static, DefaultProducerContext>, BrokerTarget) {
@@ -90,11 +97,7 @@ async fn a_new_client_resumes_after_a_fatal_producer_error() {
     drop(failed);
 
     target.connect().await.unwrap().publish(&trades(20..60)).await.unwrap();
-    let brokers = cluster.bootstrap_servers();
-    let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
-    let mut ids: Vec<u64> = all.into_iter().map(|(_, id)| id).collect();
-    ids.sort_unstable();
-    assert_eq!(ids, (0..60).collect::<Vec<u64>>());
+    assert_eq!(sorted_ids(cluster.bootstrap_servers()).await, (0..60).collect::<Vec<u64>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,7 +105,7 @@ async fn an_unreadable_topic_is_not_taken_for_an_empty_one() {
     let (cluster, target) = cluster(None);
     let denied = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
     cluster.topic_error("trades", denied).unwrap();
-    let error = target.connect().await.err().unwrap();
+    let error = target.connect().await.err().unwrap().to_string();
     assert!(error.contains("needs Read and Describe"), "{error}");
 }
 
@@ -123,10 +126,8 @@ async fn keys_are_partitioned_by_crc32_unless_the_properties_choose_murmur2() {
         let mut config = ClientConfig::new();
         let reader: BaseConsumer =
             config.set("bootstrap.servers", cluster.bootstrap_servers()).create().unwrap();
-        assert_eq!(
-            reader.fetch_watermarks("trades", partition as i32, HANG_TIMEOUT).unwrap(),
-            (0, 1)
-        );
+        let offsets = reader.fetch_watermarks("trades", partition as i32, HANG_TIMEOUT);
+        assert_eq!(offsets.unwrap(), (0, 1));
     }
 }
 
@@ -143,10 +144,7 @@ async fn a_topic_with_zstd_batches_is_read_for_duplicates() {
     let plain =
         KafkaSettings { brokers: vec![brokers.clone()], topic: "trades".into(), properties: None };
     BrokerTarget::Kafka(plain).connect().await.unwrap().publish(&trades(600..1_000)).await.unwrap();
-    let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
-    let mut ids: Vec<u64> = all.into_iter().map(|(_, id)| id).collect();
-    ids.sort_unstable();
-    assert_eq!(ids, (0..1_000).collect::<Vec<u64>>());
+    assert_eq!(sorted_ids(brokers).await, (0..1_000).collect::<Vec<u64>>());
 }
 
 #[test]

@@ -47,7 +47,9 @@ fn settings(port: u16) -> NatsSettings {
 }
 
 async fn publish_one(settings: &NatsSettings) -> Result<(), String> {
-    BrokerTarget::Nats(settings.clone()).connect().await?.publish(&trades(0..1)).await
+    let broker =
+        BrokerTarget::Nats(settings.clone()).connect().await.map_err(|it| it.to_string())?;
+    broker.publish(&trades(0..1)).await.map_err(|it| it.to_string())
 }
 
 fn free_port() -> u16 {
@@ -137,10 +139,8 @@ async fn a_weaker_existing_stream_is_used_and_reported() {
     let _server = serve(port, data.path(), &[]);
     let admin = jetstream::new(async_nats::connect(settings(port).url).await.unwrap());
     let subjects = vec!["trades.>".to_owned()];
-    admin
-        .create_stream(Config { name: "prices".into(), subjects, ..Config::default() })
-        .await
-        .unwrap();
+    let weaker = Config { name: "prices".into(), subjects, ..Config::default() };
+    admin.create_stream(weaker).await.unwrap();
     let broker =
         BrokerTarget::Nats(NatsSettings { replicas: 3, ..settings(port) }).connect().await.unwrap();
     broker.publish(&trades(0..1)).await.unwrap();
@@ -185,9 +185,8 @@ async fn a_client_certificate_is_presented_to_a_server_that_requires_one() {
     let anonymous = NatsSettings { ca: Some(path("server.pem")), ..settings(port) };
     publish_one(&anonymous).await.unwrap_err();
     let certificate = ClientCertificate { cert: path("client.pem"), key: path("client.key") };
-    publish_one(&NatsSettings { client_certificate: Some(certificate), ..anonymous })
-        .await
-        .unwrap();
+    let authenticated = NatsSettings { client_certificate: Some(certificate), ..anonymous };
+    publish_one(&authenticated).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

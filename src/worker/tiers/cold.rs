@@ -40,8 +40,10 @@ pub mod writer;
 pub(crate) use assemble::assemble;
 
 use crate::ingest::decimal::rescale;
+use crate::ingest::model::{Source, Symbol};
 use crate::storage::fenced_log::fence::Sink;
 use cryptorun_archive::file::SCALE;
+use cryptorun_archive::intervals::Interval;
 pub use cryptorun_archive::{
     candles::TABLE as CANDLES, intervals::TABLE as INTERVALS, quotes::TABLE as QUOTES,
     trades::CSV_TABLE as TRADES_CSV, trades::TABLE as TRADES,
@@ -68,6 +70,17 @@ fn partition_date(at: WallTime) -> String {
     let mut day = at.to_string();
     day.truncate(10);
     day
+}
+
+/// Returns the minute, since the Unix epoch, that contains a time.
+fn minute_of(at_us: u64) -> u64 {
+    at_us / Interval::Minute.micros()
+}
+
+/// Parses a table's name for a source, such as `kraken:BTC/USD`. Returns `None` for an unknown venue.
+fn parse_source(name: &str) -> Option<Source> {
+    let (venue, symbol) = name.split_once(':')?;
+    Some(Source { venue: venue.parse().ok()?, symbol: Symbol::parse_exact(symbol).ok()? })
 }
 
 /// Converts a decimal to the tables' fixed scale, truncating extra digits.

@@ -6,12 +6,13 @@ use crate::ingest::model::Source;
 use crate::replication::follower::BlobCopier;
 use crate::replication::peers::Regions;
 use crate::scope::job::Job;
+use crate::scope::refill::Refill;
 use crate::scope::tier::TierWriter;
 use crate::scope::validation::{CheckResults, PeerRegions, Validator};
 use crate::scope::{ScopeContext, ScopeWorker, ScopeWorkerStatus};
 use crate::storage::event_log::EventLog;
 use crate::storage::fenced_log::fence::Sink;
-use crate::tiers::coverage::CoveredScope;
+use crate::tiers::coverage::{CoveredScope, StoredIds};
 use crate::tiers::handle::ScopeData;
 use crate::tiers::hot::HotTier;
 use crate::tiers::quality::Prover;
@@ -24,7 +25,7 @@ use cryptorun_platform::Platform;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// A trade is overdue in a tier after this many of its write intervals, plus [`GRACE_MIN`].
 const GRACE_INTERVALS: u32 = 3;
@@ -78,12 +79,14 @@ impl TierContext<'_> {
         Prover::new(Arc::clone(self.hot.ledger()), Arc::clone(self.session), self.sink.clone())
     }
 
-    pub fn scope_parts(
+    /// Returns the job that carries out the scope's directives with the writer `tier`.
+    pub fn scope_job(
         &self,
+        tier: impl TierWriter,
         seal_every: Duration,
         blobs: Option<Arc<dyn BlobCopier>>,
-    ) -> ScopeContext {
-        ScopeContext {
+    ) -> Job {
+        let context = ScopeContext {
             platform: self.platform.clone(),
             sink: self.sink.clone(),
             session: Arc::clone(self.session),
@@ -92,26 +95,29 @@ impl TierContext<'_> {
             status: self.status.clone(),
             seal_every,
             blobs,
-        }
+        };
+        Box::new(|stop| ScopeWorker::new(context, tier).run(stop))
     }
 
     pub fn peer_replicas(&self) -> PeerRegions {
         let (regions, session) = (Arc::clone(self.regions), Arc::clone(self.session));
-        PeerRegions {
-            scope: self.id.clone(),
-            region: self.settings.region.clone(),
-            regions,
-            session,
-        }
+        let region = self.settings.region.clone();
+        PeerRegions { scope: self.id.clone(), region, regions, session }
     }
 
-    /// Returns how long a trade may take to reach a tier that writes every `interval`, capped at the tier's lag target.
-    pub fn grace(&self, interval: Duration, lag: Objective) -> Duration {
+    /// Describes the scope to the coverage tracker. Its tier writes every `interval`, and has the objective `lag`.
+    pub fn covered_scope(
+        &self,
+        store: Arc<dyn StoredIds>,
+        refills: mpsc::Sender<Refill>,
+        interval: Duration,
+        lag: Objective,
+    ) -> CoveredScope {
+        // The time that a trade may take to reach the tier is capped at the tier's lag target.
         let target = Duration::from_millis(lag.thresholds().target).max(interval + GRACE_MIN);
-        (interval * GRACE_INTERVALS + GRACE_MIN).min(target)
+        let grace = (interval * GRACE_INTERVALS + GRACE_MIN).min(target);
+        let (sources, sink, results) =
+            (self.sources.clone(), self.sink.clone(), self.results.clone());
+        CoveredScope { sources, store, sink, refills, grace, results }
     }
-}
-
-pub(crate) fn scope_job<T: TierWriter>(parts: ScopeContext, tier: T) -> Job {
-    Box::new(|stop| ScopeWorker::new(parts, tier).run(stop))
 }

@@ -20,8 +20,7 @@ pub use ledger::Ledger;
 
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::TradeHistory;
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source};
 use crate::lock;
 use crate::replication::peers::Regions;
@@ -130,15 +129,8 @@ impl CoverageTracker {
     pub fn new(parts: CoverageConfig) -> Arc<Self> {
         let ledger = Arc::clone(parts.hot.ledger());
         let (due, last_exchange, exchange_now, has_peer_facts) = Default::default();
-        Arc::new(Self {
-            parts,
-            ledger,
-            due,
-            last_exchange,
-            exchange_now,
-            started: Instant::now(),
-            has_peer_facts,
-        })
+        let started = Instant::now();
+        Arc::new(Self { parts, ledger, due, last_exchange, exchange_now, started, has_peer_facts })
     }
 
     /// Checks coverage, exchanges summaries, repairs holes and saves the ledger until `stop` is cancelled.
@@ -164,9 +156,9 @@ impl CoverageTracker {
 
     /// Returns the coverage of every source in every scope. Fails if a tier's store cannot be read.
     pub async fn report(&self) -> Result<Vec<(Source, SourceCoverage)>, StoreError> {
-        let mut rows = Vec::new();
         let hot = self.hot_scope();
-        rows.extend(self.log_coverage().into_iter().map(|it| self.describe(&hot, it)));
+        let mut rows =
+            Vec::from_iter(self.log_coverage().into_iter().map(|it| self.describe(&hot, it)));
         for (id, scope) in &self.parts.scopes {
             let coverages = self.tier_coverage(id, scope).await?;
             rows.extend(coverages.into_iter().map(|it| self.describe(id, it)));
@@ -191,7 +183,7 @@ impl CoverageTracker {
                 starts = current;
                 self.exchange_now.notify_one();
             }
-            let now = self.parts.platform.clock.boot();
+            let now = self.now();
             let known = self.ledger.advance(now);
             self.advance_due_ids(&self.hot_scope(), HOT_GRACE, now, &known);
             for (id, scope) in &self.parts.scopes {
@@ -246,12 +238,12 @@ impl CoverageTracker {
 
     fn log_coverage(&self) -> Vec<IdCoverage> {
         let scope = self.hot_scope();
-        let standing = |source: &Source| {
+        let coverage_of = |source: &Source| {
             let first = self.ledger.first_in_log(source);
             let last = self.due_ids(&scope, source).map(|due| due.last);
             self.id_coverage(source, first.zip(last), &self.ledger.received(source))
         };
-        self.parts.hot.sources().iter().map(standing).collect()
+        self.parts.hot.sources().iter().map(coverage_of).collect()
     }
 
     async fn tier_coverage(
@@ -261,7 +253,7 @@ impl CoverageTracker {
     ) -> Result<Vec<IdCoverage>, StoreError> {
         let (stored, none) = (scope.store.stored_ids().await?, IdSet::new());
         let expired_before = scope.sink.view().proofs.expired_before();
-        let standing = |source: &Source| {
+        let coverage_of = |source: &Source| {
             let stored = stored.get(source).unwrap_or(&none);
             let expected = self.due_ids(id, source).and_then(|due| {
                 let first = self.ledger.first_in_tier(id, source, stored, due.first)?;
@@ -270,7 +262,7 @@ impl CoverageTracker {
             });
             self.id_coverage(source, expected, stored)
         };
-        Ok(scope.sources.iter().map(standing).collect())
+        Ok(scope.sources.iter().map(coverage_of).collect())
     }
 
     fn id_coverage(
@@ -283,28 +275,26 @@ impl CoverageTracker {
         let expected = expected
             .map(|(first, due)| IdRange { first, last: self.contiguous_end(source, due, stored) });
         let missing: IdSet = expected.into_iter().flat_map(|it| stored.missing_in(it)).collect();
-        let (missing, lost) = match missing.is_empty() {
-            true => Default::default(),
-            false => (
-                missing.without(&self.ledger.not_issued(source)),
-                missing.within(&self.ledger.lost(source)),
-            ),
-        };
-        IdCoverage { source: source.clone(), expected, holes: missing.without(&lost), lost }
+        let (mut holes, mut lost) = (IdSet::new(), IdSet::new());
+        if !missing.is_empty() {
+            let not_issued = self.ledger.not_issued(source);
+            lost = missing.within(&self.ledger.lost(source));
+            holes = missing.without(&not_issued).without(&lost);
+        }
+        IdCoverage { source: source.clone(), expected, holes, lost }
     }
 
     /// Returns the id before the first hole after `due`, so that trades count as covered as soon as they are stored.
     fn contiguous_end(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
         let Some(last) = stored.last().filter(|last| *last > due) else { return due };
-        let missing: IdSet =
-            stored.missing_in(IdRange { first: due + 1, last }).into_iter().collect();
+        let missing = IdSet::from(stored.missing_in(IdRange { first: due + 1, last }));
         let holes =
             missing.without(&self.ledger.not_issued(source)).without(&self.ledger.lost(source));
         holes.first().map_or(last, |hole| hole - 1)
     }
 
-    fn describe(&self, scope: &ScopeId, standing: IdCoverage) -> (Source, SourceCoverage) {
-        let IdCoverage { source, expected, holes, lost } = standing;
+    fn describe(&self, scope: &ScopeId, ids: IdCoverage) -> (Source, SourceCoverage) {
+        let IdCoverage { source, expected, holes, lost } = ids;
         let now = self.parts.session.reader_time();
         let last_trade =
             WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
@@ -317,13 +307,10 @@ impl CoverageTracker {
             Some((proof.proven_to, Millis(allowed.0 + Millis::from(tier.grace).0)))
         });
         let (confirmed_to, allowed) = in_tier.unwrap_or((in_log, allowed));
+        let is_late = now.since(confirmed_to) > allowed;
         let state = match () {
             () if !holes.is_empty() => CoverageState::Repairing,
-            () if now.since(confirmed_to) > allowed
-                || self.parts.hot.is_overdue(&source, in_log) =>
-            {
-                CoverageState::Unknown
-            }
+            () if is_late || self.parts.hot.is_overdue(&source, in_log) => CoverageState::Unknown,
             () if !lost.is_empty() => CoverageState::Lost,
             () if now.since(last_trade) > QUIET_AFTER => CoverageState::Quiet,
             () => CoverageState::Complete,
@@ -354,6 +341,10 @@ impl CoverageTracker {
             quality: Some(quality),
         };
         (source, coverage)
+    }
+
+    fn now(&self) -> BootTime {
+        self.parts.platform.clock.boot()
     }
 
     async fn save_loop(&self) {

@@ -8,6 +8,7 @@ mod tests;
 
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::model::{Source, Symbol, Trade};
+use crate::ingest::pace::exponential_delay;
 use crate::replication::access::Denied;
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent};
 use crate::tiers::hot::{self, HotTier};
@@ -15,9 +16,10 @@ use async_trait::async_trait;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::HotTrade;
-use cryptorun_fanout::{Broker, BrokerMessage, BrokerTarget};
+use cryptorun_fanout::{Broker, BrokerError, BrokerMessage, BrokerTarget};
 use cryptorun_platform::metrics::Metrics;
 use serde::Serialize;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -60,7 +62,7 @@ impl Fanout {
 #[async_trait]
 trait Connector: Sync {
     fn name(&self) -> &'static str;
-    async fn connect(&self) -> Result<Arc<dyn Broker>, String>;
+    async fn connect(&self) -> Result<Arc<dyn Broker>, BrokerError>;
 }
 
 #[async_trait]
@@ -69,7 +71,7 @@ impl Connector for BrokerTarget {
         BrokerTarget::name(self)
     }
 
-    async fn connect(&self) -> Result<Arc<dyn Broker>, String> {
+    async fn connect(&self) -> Result<Arc<dyn Broker>, BrokerError> {
         BrokerTarget::connect(self).await
     }
 }
@@ -93,6 +95,14 @@ impl Origin for HotTier {
     fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied> {
         HotTier::check_residency(self, source, to)
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum PublishError {
+    #[error(transparent)]
+    ResidencyUnknown(#[from] Denied),
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
 }
 
 struct Publisher<'a> {
@@ -130,7 +140,7 @@ impl<'a> Publisher<'a> {
             }
         };
         self.start_lag();
-        let (broker, error) = (self.connector.name(), &error as &dyn std::error::Error);
+        let (broker, error) = (self.connector.name(), &error as &dyn Error);
         tracing::error!(broker, error, "publishing stopped: cannot read the event log");
     }
 
@@ -163,22 +173,26 @@ impl<'a> Publisher<'a> {
     /// Retries until the broker has stored every trade that residency allows in its region.
     async fn deliver(&mut self, events: &[LoggedEvent]) {
         let broker = self.connector.name();
-        let (mut backoff, mut logged_at) = (MIN_BACKOFF, None::<Instant>);
+        let (mut failures, mut logged_at) = (0_u32, None::<Instant>);
         while let Err(error) = self.publish(events).await {
             if logged_at.is_none_or(|at| at.elapsed() >= REMINDER_INTERVAL) {
-                tracing::warn!(broker, error, "cannot publish trades; retrying");
+                tracing::warn!(
+                    broker,
+                    error = error.to_string(),
+                    "cannot publish trades; retrying"
+                );
                 logged_at = Some(Instant::now());
             }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            sleep(exponential_delay(MIN_BACKOFF, failures, MAX_BACKOFF)).await;
+            failures = failures.saturating_add(1);
         }
         if logged_at.is_some() {
             tracing::info!(broker, "publishing resumed");
         }
     }
 
-    async fn publish(&mut self, events: &[LoggedEvent]) -> Result<(), String> {
-        let messages = self.messages(events).map_err(|denied| denied.to_string())?;
+    async fn publish(&mut self, events: &[LoggedEvent]) -> Result<(), PublishError> {
+        let messages = self.messages(events)?;
         let client = match self.client.take() {
             Some(client) => client,
             None => self.connect().await?,
@@ -190,10 +204,10 @@ impl<'a> Publisher<'a> {
             // Closing a Kafka client blocks.
             Err(_) => drop(tokio::task::spawn_blocking(move || drop(client)).await),
         }
-        published
+        Ok(published?)
     }
 
-    async fn connect(&mut self) -> Result<Arc<dyn Broker>, String> {
+    async fn connect(&mut self) -> Result<Arc<dyn Broker>, BrokerError> {
         let client = self.connector.connect().await?;
         let (broker, warnings) = (self.connector.name(), client.warnings());
         for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
@@ -235,10 +249,8 @@ fn message(trade: &Trade, via: &Via, region: &RegionName, token: Option<Token>) 
     let mut headers =
         vec![("Cryptorun-Region", region.to_string()), ("Cryptorun-Via", via.to_string())];
     headers.extend(token.map(|token| ("Cryptorun-Token", token.to_string())));
-    let (id, subject) = (
-        format!("{venue}:{symbol}:{}", trade.id),
-        format!("{venue}.{}-{}", symbol.base(), symbol.quote()),
-    );
+    let id = format!("{venue}:{symbol}:{}", trade.id);
+    let subject = format!("{venue}.{}-{}", symbol.base(), symbol.quote());
     let trade = hot::to_api(trade, via);
     // Serializing this type cannot fail.
     let body = serde_json::to_vec(&MessageBody { venue: venue.as_str(), symbol, trade });

@@ -53,12 +53,9 @@ impl ScopeHandle {
 
     /// Returns the age of the newest record, using venue time if the writer's clock was quarantined.
     fn record_age(&self, session: &SessionState) -> Millis {
-        let stamp = self.sink.view().last.map(|last| {
-            match session.is_misdated(self.sink.scope(), last.token) {
-                true => last.watermark,
-                false => last.sealed_at,
-            }
-        });
+        let is_misdated = |token| session.is_misdated(self.sink.scope(), token);
+        let last = self.sink.view().last;
+        let stamp = last.map(|it| if is_misdated(it.token) { it.watermark } else { it.sealed_at });
         session.reader_time().since(stamp.unwrap_or_default())
     }
 

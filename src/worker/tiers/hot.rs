@@ -38,8 +38,9 @@ pub use reconcile::{
 
 use crate::ingest::decimal::render;
 use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedReport, Via};
-use crate::ingest::history::TradeHistory;
+use crate::ingest::history::{HistoryError, TradeHistory};
 use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
+use crate::ingest::pace::exponential_delay;
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
 use crate::lock;
@@ -58,8 +59,7 @@ use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
-use cryptorun_core::wire::HotTrade;
-use cryptorun_core::wire::TradeConflict;
+use cryptorun_core::wire::{HotTrade, TradeConflict};
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
@@ -69,7 +69,7 @@ use message::{LinkState, SourceState};
 use recent::RecentTrades;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -254,19 +254,15 @@ impl HotTier {
 
     /// Counts bytes written to the event log.
     pub fn count_stored_bytes(&self, bytes: u64) {
-        self.lock_traffic().stored += bytes;
+        lock(&self.traffic).stored += bytes;
     }
 
     fn count_sent_bytes(&self, to: &RegionName, bytes: usize) {
-        *self.lock_traffic().sent.entry(to.clone()).or_default() += bytes as u64;
+        *lock(&self.traffic).sent.entry(to.clone()).or_default() += bytes as u64;
     }
 
     pub fn traffic(&self) -> Traffic {
-        self.lock_traffic().clone()
-    }
-
-    fn lock_traffic(&self) -> MutexGuard<'_, Traffic> {
-        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.traffic).clone()
     }
 
     /// Returns a source's in-memory trades after an id, or else the latest ones, together with all its missing ids.
@@ -277,11 +273,8 @@ impl HotTier {
     fn view(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
         let missing = self.ledger.overdue(source);
         let lost = missing.within(&self.ledger.lost(source));
-        StreamView {
-            missing: missing.into(),
-            lost: lost.into(),
-            ..self.recent().read(source, after, limit)
-        }
+        let recent = self.recent().read(source, after, limit);
+        StreamView { missing: missing.into(), lost: lost.into(), ..recent }
     }
 
     pub fn sources(&self) -> &BTreeSet<Source> {
@@ -354,7 +347,7 @@ impl HotTier {
     }
 
     /// Returns the pairs that each venue currently lists.
-    pub async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {
+    pub async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
         self.parts.history.pairs().await
     }
 
@@ -399,18 +392,6 @@ impl HotTier {
         }
     }
 
-    /// Serves a replication or comparison stream that another region opened.
-    #[boxed]
-    pub async fn accept_stream(&self, stream: u8, region: &RegionName, duplex: Duplex) {
-        match message::venue_of(stream) {
-            Some(venue) if self.parts.feeds.contains_key(&venue) => {
-                link::run(self, venue, region, duplex).await;
-            }
-            None if stream == message::COMPARE => self.accept_comparison(region, duplex).await,
-            _ => {}
-        }
-    }
-
     async fn maintain_link(
         self: Arc<Self>,
         venue: VenueId,
@@ -419,7 +400,7 @@ impl HotTier {
         stop: CancellationToken,
     ) {
         let stream = message::venue_stream_kind(venue);
-        let mut backoff = POLL_INTERVAL;
+        let mut failures = 0_u32;
         while self.parts.regions.is_known(number) {
             let begun = self.now();
             let connection = async {
@@ -430,11 +411,9 @@ impl HotTier {
             if stop.run_until_cancelled(connection).await.is_none() {
                 return;
             }
-            backoff = if self.now() - begun > STABLE_LINK_DURATION {
-                POLL_INTERVAL
-            } else {
-                (backoff * 2).min(MAX_RECONNECT_BACKOFF)
-            };
+            let was_stable = self.now() - begun > STABLE_LINK_DURATION;
+            failures = if was_stable { 0 } else { failures.saturating_add(1) };
+            let backoff = exponential_delay(POLL_INTERVAL, failures, MAX_RECONNECT_BACKOFF);
             if stop.run_until_cancelled(tokio::time::sleep(backoff)).await.is_none() {
                 return;
             }
@@ -464,9 +443,8 @@ impl HotTier {
     fn push_delay(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
         let paths = self.parts.regions.paths();
         let one_way = |to: &RegionName| {
-            paths
-                .get(to)
-                .map_or(DEFAULT_ONE_WAY_DELAY, |path| Duration::from_micros(path.usual_us / 2))
+            let measured = paths.get(to).map(|path| Duration::from_micros(path.usual_us / 2));
+            measured.unwrap_or(DEFAULT_ONE_WAY_DELAY)
         };
         let (own, announce_delay) = (one_way(region), one_way(region) + ANNOUNCE_GRACE);
         let served = self.serving_region();
@@ -524,11 +502,8 @@ impl HotTier {
 
     /// Returns the source that serves a symbol at a venue, according to the configured symbol map.
     pub fn resolve(&self, requested: Source) -> Source {
-        if self.sources.contains(&requested) {
-            requested
-        } else {
-            self.parts.symbol_map.resolve(requested)
-        }
+        let is_followed = self.sources.contains(&requested);
+        if is_followed { requested } else { self.parts.symbol_map.resolve(requested) }
     }
 
     /// Returns the state of each venue's feed.
@@ -537,12 +512,12 @@ impl HotTier {
     }
 
     fn recent(&self) -> MutexGuard<'_, RecentTrades> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.recent)
     }
 
     /// Locks the lag tracker. Lock order: `recent` first, then `lags`.
     fn lags(&self) -> MutexGuard<'_, LagTracker> {
-        self.lags.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.lags)
     }
 
     fn now(&self) -> BootTime {
@@ -552,7 +527,15 @@ impl HotTier {
 
 #[async_trait]
 impl StreamHandler for HotTier {
+    /// Serves a replication or comparison stream that another region opened.
     async fn handle_stream(&self, _: &DataService, from: &Peer, kind: u8, duplex: Duplex) {
-        self.accept_stream(kind, &from.id.region.as_str().into(), duplex).await;
+        let region = &RegionName::from(from.id.region.as_str());
+        match message::venue_of(kind) {
+            Some(venue) if self.parts.feeds.contains_key(&venue) => {
+                link::run(self, venue, region, duplex).await;
+            }
+            None if kind == message::COMPARE => self.accept_comparison(region, duplex).await,
+            _ => {}
+        }
     }
 }

@@ -65,13 +65,9 @@ impl IdEvidence {
             (None, Some(evidence_to)) if last_id.is_some() => evidence_to,
             (_, evidence_to) => proof.proven_to.max(evidence_to.unwrap_or_default()),
         };
-        SourceProof {
-            last_id,
-            proven_to,
-            is_halted: venue_latest
-                .map_or(proof.is_halted, |it| it.is_halted && it.last_id == last_id),
-            ..proof
-        }
+        let is_halted =
+            venue_latest.map_or(proof.is_halted, |it| it.is_halted && it.last_id == last_id);
+        SourceProof { last_id, proven_to, is_halted, ..proof }
     }
 
     /// Returns the live ids among `held`. Imported history is not expected to be contiguous.
@@ -85,10 +81,7 @@ impl IdEvidence {
     fn contiguous_end(&self, from: Option<u64>, held: &IdSet) -> Option<u64> {
         let mut settled = self.live(held);
         let first_live = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
-        let Some(next) = from.map(|id| id.saturating_add(1).max(first_live)).or(settled.first())
-        else {
-            return from;
-        };
+        let next = from.map(|id| id.saturating_add(1).max(first_live)).or(settled.first())?;
         settled.insert_all(&self.not_issued);
         settled.insert_all(&self.lost);
         settled.run_of(next).map(|run| run.last).or(from)
@@ -118,7 +111,5 @@ pub fn is_complete(
         true => ids.last,
         false => not_issued.run_of(after).map_or(after, |run| run.last.saturating_add(1)),
     };
-    held.missing_in(IdRange { first, last })
-        .into_iter()
-        .all(|missing| not_issued.contains_all(missing))
+    held.missing_in(IdRange { first, last }).into_iter().all(|ids| not_issued.contains_all(ids))
 }

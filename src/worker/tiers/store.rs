@@ -2,7 +2,7 @@
 
 use crate::storage::event_log::MakeDriver;
 use crate::storage::fenced_log::fence::{self, Sink, SinkConfig, SinkOpenError};
-use crate::storage::fenced_log::sqlite;
+use crate::storage::fenced_log::sqlite::{self, SqliteStore, TierTables};
 use crate::storage::fenced_log::store::StoreError;
 use crate::storage::removed_scopes;
 use crate::tiers::cold::bucket::BucketSettings;
@@ -16,6 +16,7 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use cryptorun_platform::segments::{Owner, WriterMode};
+use rusqlite::{Connection, OptionalExtension, Params, Row};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -116,7 +117,7 @@ pub fn open_with(
         Tier::Hot => {
             let file = database("chain.sqlite")?;
             let chain = HotScopeStore::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
-            (chain.store(), hot::scope::check as fence::RecordValidator, TierStore::Feed)
+            (chain.store(), hot::scope::validate_record as fence::RecordValidator, TierStore::Feed)
         }
         Tier::Warm => {
             let file = database("candles.sqlite")?;
@@ -129,6 +130,34 @@ pub fn open_with(
     let place =
         SinkConfig { dir: &dir, store, validate_record, owner: options.owner, segment_bytes };
     Ok((Sink::open(platform, place, scope, region, (options.driver)())?, tier_store))
+}
+
+impl<T: TierTables> SqliteStore<T> {
+    /// Runs SQL on the store's connection. An error that indicates damage is recorded as a finding.
+    pub(super) fn run_sql<A>(
+        &self,
+        run: impl FnOnce(&Connection) -> rusqlite::Result<A>,
+    ) -> Result<A, StoreError> {
+        run(self.connection()).map_err(|source| self.classify_error(source))
+    }
+
+    pub(super) fn select_all<A>(
+        &self,
+        sql: &str,
+        with: impl Params,
+        read: impl FnMut(&Row<'_>) -> rusqlite::Result<A>,
+    ) -> Result<Vec<A>, StoreError> {
+        self.run_sql(|db| db.prepare_cached(sql)?.query_map(with, read)?.collect())
+    }
+
+    pub(super) fn select_first<A>(
+        &self,
+        sql: &str,
+        with: impl Params,
+        read: impl FnOnce(&Row<'_>) -> rusqlite::Result<A>,
+    ) -> Result<Option<A>, StoreError> {
+        self.run_sql(|db| db.prepare_cached(sql)?.query_row(with, read).optional())
+    }
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use crate::ingest::session::{Feed, READ_EVERY};
 use crate::ingest::settings::VenueSettings;
 use crate::scope::job::Job;
 use cryptorun_platform::Platform;
-use cryptorun_platform::dial::{Dial, TcpDial};
-use cryptorun_platform::tls::error_chain;
+use cryptorun_platform::dial::{Dial, TcpDial, UrlError};
 use cryptorun_platform::web::{Web, WebClient};
+use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -24,7 +24,7 @@ pub trait Venues: Send + Sync + 'static {
         settings: &VenueSettings,
         resume: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
-    ) -> Result<OpenedVenue, String>;
+    ) -> Result<OpenedVenue, UrlError>;
 }
 
 pub struct OpenedVenue {
@@ -42,10 +42,9 @@ pub struct NetworkVenues {
 
 impl NetworkVenues {
     /// Fails if the system's CA certificates or the proxy settings are unusable.
-    pub fn new(platform: Platform) -> Result<Self, String> {
-        let dial =
-            Arc::new(TcpDial::new().map_err(|error| error.to_string())?.poll_interval(READ_EVERY));
-        let web = Arc::new(WebClient::new().map_err(|error| error.to_string())?);
+    pub fn new(platform: Platform) -> io::Result<Self> {
+        let dial = Arc::new(TcpDial::new()?.poll_interval(READ_EVERY));
+        let web = Arc::new(WebClient::new()?);
         Ok(Self { platform, dial, web })
     }
 }
@@ -56,10 +55,9 @@ impl Venues for NetworkVenues {
         settings: &VenueSettings,
         resume: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
-    ) -> Result<OpenedVenue, String> {
+    ) -> Result<OpenedVenue, UrlError> {
         let (platform, dial, web) = (self.platform.clone(), self.dial.clone(), self.web.clone());
-        let opened = Connections::open(platform, dial, web, settings, resume, events);
-        let (connections, feed) = opened.map_err(|error| error_chain(&error))?;
+        let (connections, feed) = Connections::open(platform, dial, web, settings, resume, events)?;
         let history = Arc::new(connections.history(settings));
         Ok(OpenedVenue { feed, history, run: Box::new(|stop| connections.run(stop)) })
     }

@@ -17,8 +17,8 @@ pub mod store;
 pub mod validator;
 
 use crate::storage::event_log::EventLogError;
-use crate::tiers::context::{AssembledScope, TierContext, scope_job};
-use crate::tiers::coverage::{CoveredScope, REFILLS_MAX};
+use crate::tiers::context::{AssembledScope, TierContext};
+use crate::tiers::coverage::REFILLS_MAX;
 use crate::tiers::handle::ScopeData;
 use candles::CandleStoreHandle;
 use cryptorun_client::session::state::ClockState;
@@ -34,9 +34,9 @@ pub(crate) fn assemble(
     context: &TierContext<'_>,
     candles: &CandleStoreHandle,
 ) -> Result<AssembledScope, EventLogError> {
-    let TierContext { settings, id, sources, .. } = context;
+    let TierContext { settings, id, sources, .. } = *context;
     let (session, scope, region) =
-        (Arc::clone(context.session), (*id).clone(), settings.region.clone());
+        (Arc::clone(context.session), id.clone(), settings.region.clone());
     // Older releases cannot decode a row with a clock flag.
     let clock = Box::new(move || match session.has_cluster_version(CHECKS_SINCE) {
         true => session.clock_state(&scope, &region),
@@ -44,40 +44,16 @@ pub(crate) fn assemble(
     });
     let (refills, refilled) = mpsc::channel(REFILLS_MAX);
     let (consumer, history) = (context.log.consumer(&id.to_string())?, Arc::clone(context.history));
-    let feeder = Feeder::new(
-        consumer,
-        (*sources).clone(),
-        context.prover(),
-        candles.clone(),
-        history,
-        refilled,
-        clock,
-    );
-    let followed = FollowedSymbols::new((*sources).clone(), Arc::clone(&settings.symbol_map));
+    let (prover, stored) = (context.prover(), candles.clone());
+    let feeder = Feeder::new(consumer, sources.clone(), prover, stored, history, refilled, clock);
+    let followed = FollowedSymbols::new(sources.clone(), Arc::clone(&settings.symbol_map));
     let followed = Arc::new(followed.replicated(settings.has_replicated_symbols));
-    let (platform, hot, results) =
-        (context.platform.clone(), Arc::clone(context.hot), Arc::clone(&context.results));
-    let validator = CandleValidator::new(
-        platform,
-        candles.clone(),
-        context.peer_replicas(),
-        hot,
-        followed,
-        Arc::clone(&results),
-    );
-    let grace = context.grace(settings.seal_every, Objective::WarmLag);
+    let (store, interval) = (Arc::new(candles.clone()), settings.seal_every);
     Ok(AssembledScope {
-        scope: scope_job(context.scope_parts(settings.seal_every, None), feeder),
+        scope: context.scope_job(feeder, interval, None),
         rows: ScopeData::Candles(candles.clone()),
-        validator: Some(Arc::new(validator)),
-        coverage: Some(CoveredScope {
-            sources: (*sources).clone(),
-            store: Arc::new(candles.clone()),
-            sink: context.sink.clone(),
-            refills,
-            grace,
-            results,
-        }),
+        validator: Some(Arc::new(CandleValidator::new(context, candles.clone(), followed))),
+        coverage: Some(context.covered_scope(store, refills, interval, Objective::WarmLag)),
         jobs: Vec::new(),
     })
 }

@@ -11,8 +11,8 @@ use super::writer::TableWriter;
 use crate::scope::job::job;
 use crate::storage::event_log::EventLogError;
 use crate::storage::fenced_log::fence::Sink;
-use crate::tiers::context::{AssembledScope, TierContext, scope_job};
-use crate::tiers::coverage::{CoveredScope, REFILLS_MAX};
+use crate::tiers::context::{AssembledScope, TierContext};
+use crate::tiers::coverage::REFILLS_MAX;
 use crate::tiers::handle::ScopeData;
 use crate::tiers::store::TierStore;
 use cryptorun_client::session::state::SessionState;
@@ -40,35 +40,25 @@ pub(crate) fn assemble(
         Copier::new(id.clone(), Arc::clone(folder), versions.clone(), Arc::clone(context.regions));
     let copier =
         Arc::new(copier.with_rate_limit(settings.copy_rate).with_veto(bucket_veto(context)));
-    let replica = TableReplica::new(
-        sink.clone(),
-        Arc::clone(&copier),
-        Arc::clone(session),
-        Arc::clone(&clock),
-        settings.sync_every,
-    );
+    let every = settings.sync_every;
+    let replica =
+        TableReplica::new(sink.clone(), copier.clone(), session.clone(), clock.clone(), every);
     let replica = Arc::new(replica);
     let closed = match opened.get(&ScopeId::new(Tier::Warm, id.group.as_str())) {
         Some((sink, TierStore::Candles(candles))) => Some(ClosedCandles::new(
             sink.clone(),
             candles.clone(),
-            Arc::clone(session),
+            session.clone(),
             sources.clone(),
         )),
         _ => None,
     };
-    let (consumer, (refills, refilled)) =
-        (context.log.consumer(&id.to_string())?, mpsc::channel(REFILLS_MAX));
-    let mut writer = TableWriter::new(
-        consumer,
-        sources.clone(),
-        Arc::clone(&copier),
-        Arc::clone(&clock),
-        closed,
-        settings.keep,
-    )
-    .with_repairs(refilled, Arc::clone(session))
-    .with_proofs(context.prover());
+    let consumer = context.log.consumer(&id.to_string())?;
+    let ((refills, refilled), keep) = (mpsc::channel(REFILLS_MAX), settings.keep);
+    let mut writer =
+        TableWriter::new(consumer, sources.clone(), copier.clone(), clock.clone(), closed, keep)
+            .with_repairs(refilled, Arc::clone(session))
+            .with_proofs(context.prover());
     if settings.csv {
         // At the default commit interval, this delay lets a day be compacted before it is copied to CSV.
         writer = writer.with_csv(settings.commit_every * 30);
@@ -81,27 +71,19 @@ pub(crate) fn assemble(
         writer = writer.with_quotes(Arc::clone(&recent));
         jobs.push(job("quotes", |stop| recent.run_sampler(hot, clock, stop)));
     }
-    let results = Arc::clone(&context.results);
     let validator = TableValidator {
         sink: sink.clone(),
         replica: Arc::clone(&replica),
         others: context.peer_replicas(),
-        results: Arc::clone(&results),
+        results: Arc::clone(&context.results),
         clock,
     };
-    let grace = context.grace(settings.commit_every, Objective::ColdLag);
+    let (store, interval) = (Arc::new(versions.clone()), settings.commit_every);
     Ok(AssembledScope {
-        scope: scope_job(context.scope_parts(settings.commit_every, Some(copier)), writer),
+        scope: context.scope_job(writer, interval, Some(copier)),
         rows: ScopeData::Tables(replica),
         validator: Some(Arc::new(validator)),
-        coverage: Some(CoveredScope {
-            sources: sources.clone(),
-            store: Arc::new(versions.clone()),
-            sink: sink.clone(),
-            refills,
-            grace,
-            results,
-        }),
+        coverage: Some(context.covered_scope(store, refills, interval, Objective::ColdLag)),
         jobs,
     })
 }

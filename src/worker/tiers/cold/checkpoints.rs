@@ -61,10 +61,8 @@ impl Folder {
             let file = found.name.rsplit('/').next().unwrap_or_default();
             let is_read = file.starts_with(|it: char| it.is_ascii_digit())
                 && (file.ends_with(".json") || file.contains(".checkpoint."));
-            match (
-                parse_version_number(file, ".json"),
-                parse_version_number(file, CHECKPOINT_SUFFIX),
-            ) {
+            let entry = parse_version_number(file, ".json");
+            match (entry, parse_version_number(file, CHECKPOINT_SUFFIX)) {
                 (Some(number), _) if found.name == entry_name(table, number) => {
                     log.entries.insert(number, found.bytes);
                 }
@@ -92,13 +90,11 @@ impl Folder {
     /// Returns whether `_last_checkpoint` points to this version's checkpoint, and the checkpoint's hash matches.
     #[cfg(test)]
     pub fn has_checkpoint(&self, table: &str, number: u64) -> bool {
-        let named = self
-            .pointer(table)
-            .unwrap()
-            .and_then(|it| cryptorun_archive::checkpoint::parse_pointer(&it));
+        use cryptorun_archive::checkpoint::parse_pointer;
+        use cryptorun_core::types::position::Hash;
+        let named = self.pointer(table).unwrap().and_then(|it| parse_pointer(&it));
         let found = self.checkpoint(table, number).unwrap();
-        named.is_some()
-            && named == found.map(|it| (number, cryptorun_core::types::position::Hash::of(&it)))
+        named.is_some() && named == found.map(|it| (number, Hash::of(&it)))
     }
 
     /// Writes the checkpoint of a version.
@@ -120,13 +116,9 @@ impl Folder {
         let staged = self.stage.join(format!("{table}{POINTER_FILE}"));
         self.write_staged(&staged, pointer)?;
         self.storage.replace(&staged, &pointer_name(table))?;
-        match number
-            .checked_sub(2 * CHECKPOINT_INTERVAL)
-            .filter(|old| !old.is_multiple_of(RETAINED_CHECKPOINT_INTERVAL))
-        {
-            Some(old) => self.storage.remove(&checkpoint_name(table, old)),
-            None => Ok(()),
-        }
+        let old = number.checked_sub(2 * CHECKPOINT_INTERVAL);
+        let old = old.filter(|old| !old.is_multiple_of(RETAINED_CHECKPOINT_INTERVAL));
+        old.map_or(Ok(()), |old| self.storage.remove(&checkpoint_name(table, old)))
     }
 
     /// Deletes a version's checkpoint, if there is one, together with `_last_checkpoint`.

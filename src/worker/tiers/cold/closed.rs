@@ -5,12 +5,12 @@
 //! with the same token.
 
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{Source, Symbol};
+use crate::ingest::model::Source;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::decode_header;
 use crate::storage::fenced_log::store::{Store as _, StoreError};
-use crate::tiers::cold::{last_replicated_seq, to_table_scale};
+use crate::tiers::cold::{last_replicated_seq, parse_source, to_table_scale};
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::{Candle, CandleSettings, CandleState};
 use crate::tiers::warm::candles::CandleStoreHandle;
@@ -49,10 +49,8 @@ impl WarmLogProgress {
     /// Returns the minute (since the Unix epoch) before which all of a pair's candles are closed and no new one can
     /// appear.
     pub fn settled_to(&self, pair: &str) -> u64 {
-        let source = pair.split_once(':').and_then(|(venue, symbol)| {
-            Some(Source { venue: venue.parse().ok()?, symbol: Symbol::parse_exact(symbol).ok()? })
-        });
-        let proof = source.and_then(|source| self.proofs.get(&source)).unwrap_or_default();
+        let proof =
+            parse_source(pair).and_then(|source| self.proofs.get(&source)).unwrap_or_default();
         closed_to(proof.watermark).min(proof.proven_to.0 / 60_000)
     }
 }
@@ -118,11 +116,8 @@ impl ClosedCandles {
         let rows: Vec<_> = closed.values().map(to_table_candle).collect();
         Ok((!rows.is_empty()).then(|| {
             let records = std::mem::take(&mut self.read);
-            let progress = WarmLogProgress {
-                is_contiguous: std::mem::replace(&mut self.is_contiguous, true),
-                proofs,
-            };
-            NewClosedCandles { rows, records, progress }
+            let is_contiguous = std::mem::replace(&mut self.is_contiguous, true);
+            NewClosedCandles { rows, records, progress: WarmLogProgress { is_contiguous, proofs } }
         }))
     }
 
@@ -176,10 +171,8 @@ pub(crate) fn unarchived_batches(
 
 fn batches(store: &CandleStore, after: u64, upto: u64) -> Result<Vec<CandleBatch>, StoreError> {
     let records = store.records(after, upto, READ_BYTES_MAX)?;
-    records
-        .iter()
-        .map(|record| CandleBatch::decode(record).map_err(|error| store.decode_error(error)))
-        .collect()
+    let batches = records.iter().map(|record| CandleBatch::decode(record));
+    batches.collect::<Result<_, _>>().map_err(|error| store.decode_error(error))
 }
 
 pub(crate) fn to_table_candle(candle: &Candle) -> candles::TableCandle {
@@ -225,8 +218,7 @@ mod tests {
     #[test]
     fn extreme_scales_are_truncated_without_overflow() {
         let scaled = |price_scale, qty_scale| {
-            let candle = Candle { price_scale, qty_scale, ..row("BTC/USD", 1, 7) };
-            super::to_table_candle(&candle)
+            to_table_candle(&Candle { price_scale, qty_scale, ..row("BTC/USD", 1, 7) })
         };
         assert_eq!(scaled(1, 8).close, 7 * 10_i128.pow(17));
         assert_eq!(scaled(18, 18).quote_volume, 0, "cut");

@@ -4,9 +4,10 @@
 //! Files are named by their hash, so a partial transfer can resume after a restart and from any region. All missing
 //! files are requested in one stream from the nearest region, and the remainder from the next nearest.
 
-use crate::replication::follower::BlobCopier;
+use crate::replication::follower::{BlobCopier, BlobError};
 use crate::replication::peers::Regions;
 use crate::replication::protocol;
+use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::claims::FileClaims;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::ImportQueue;
@@ -18,7 +19,7 @@ use crate::tiers::cold::transfer::{
     FILES, FILES_PER_REQUEST, FilePart, FilesRequest, PART_BYTES, READ_BYTES, WantedFile,
 };
 use crate::tiers::cold::versions::{
-    SharedVersionStore, decode_record_entries, is_valid_table_name,
+    SharedVersionStore, VersionStore, decode_record_entries, is_valid_table_name,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -135,16 +136,16 @@ pub struct Copier {
 
 #[async_trait]
 impl BlobCopier for Copier {
-    async fn copy(&self, records: &[Bytes], from: &RegionName) -> Result<(), String> {
+    async fn copy(&self, records: &[Bytes], from: &RegionName) -> Result<(), BlobError> {
         let mut files = Vec::new();
         for record in records {
-            let (_, entries) = decode_record_entries(record).map_err(|error| error.to_string())?;
+            let (_, entries) = decode_record_entries(record)?;
             for entry in entries {
                 let of_entry = entry.version.files.into_iter();
                 files.extend(of_entry.map(|file| MissingFile::new(&entry.table, file)));
             }
         }
-        self.fetch_missing(files, Some(from)).await.map_err(|error| error.to_string())
+        Ok(self.fetch_missing(files, Some(from)).await?)
     }
 }
 
@@ -156,6 +157,7 @@ impl Copier {
         regions: Arc<Regions>,
     ) -> Self {
         let (pending_losses, progress, imports, claims, throttle) = Default::default();
+        let veto = Box::new(|| None);
         Self {
             scope,
             folder,
@@ -166,7 +168,7 @@ impl Copier {
             imports,
             claims,
             throttle,
-            veto: Box::new(|| None),
+            veto,
         }
     }
 
@@ -325,10 +327,8 @@ impl Copier {
             }
             has += size as u64;
             if has > file.bytes {
-                return Err(TransferError::Stream(format!(
-                    "it sent more than the size of {}",
-                    file.path()
-                )));
+                let reason = format!("it sent more than the size of {}", file.path());
+                return Err(TransferError::Stream(reason));
             }
             if !parts.is_empty() {
                 let (table, file, before) = (table.clone(), file.clone(), incoming.take());
@@ -346,21 +346,18 @@ impl Copier {
                     false => TransferError::Stream(error.to_string()),
                 })?;
             }
-            match state {
-                TransferState::InProgress => {}
-                TransferState::Complete | TransferState::Status(Some(FilePart::Cleaned)) => {
+            let TransferState::Status(status) = state else {
+                if is_last {
                     return Ok(None);
                 }
-                TransferState::Status(Some(FilePart::Refused(why))) => {
-                    return Err(TransferError::File(why));
-                }
-                TransferState::Status(Some(_)) => {
-                    return Err(TransferError::File("it lacks the file too".to_owned()));
-                }
-                TransferState::Status(None) => {
-                    return Err(TransferError::Stream("its response is unreadable".to_owned()));
-                }
-            }
+                continue;
+            };
+            return match status {
+                Some(FilePart::Cleaned) => Ok(None),
+                Some(FilePart::Refused(why)) => Err(TransferError::File(why)),
+                Some(_) => Err(TransferError::File("it lacks the file too".to_owned())),
+                None => Err(TransferError::Stream("its response is unreadable".to_owned())),
+            };
         }
     }
 
@@ -396,14 +393,19 @@ impl Copier {
         let Some(file) = DataFile::from_path(named).filter(|_| is_valid_table_name(table)) else {
             return Err(FilePart::Refused(format!("{table} has no file {named}")));
         };
-        let (of, path) = (table.to_owned(), file.path());
-        match self.in_folder(move |folder| folder.read(&of, &path, from, READ_BYTES)).await {
+        let path = file.path();
+        let read =
+            self.in_table(table, move |folder, table| folder.read(table, &path, from, READ_BYTES));
+        match read.await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let table = table.to_owned();
-                let is_over =
-                    self.versions.run_query(move |store| store.is_obsolete(&table, &file)).await;
-                let is_over = is_over.is_ok_and(|is_over| is_over);
-                Err(if is_over { FilePart::Cleaned } else { FilePart::Missing })
+                let is_obsolete = self
+                    .query_table(table, move |store, table| store.is_obsolete(table, &file))
+                    .await;
+                Err(if matches!(is_obsolete, Ok(true)) {
+                    FilePart::Cleaned
+                } else {
+                    FilePart::Missing
+                })
             }
             read => read.map_err(|error| FilePart::Refused(error.to_string())),
         }
@@ -428,13 +430,37 @@ impl Copier {
 
     /// Reads all trades from a local file.
     pub async fn read_trades(&self, table: &str, file: &DataFile) -> io::Result<Vec<TableTrade>> {
-        let max = usize::try_from(file.bytes).unwrap_or(usize::MAX);
-        let (table, file) = (table.to_owned(), file.clone());
-        let read = self.in_folder(move |folder| {
-            let bytes = folder.read(&table, &file.path(), 0, max)?;
-            trades::read(bytes.into(), file.hash).map_err(io::Error::other)
+        let file = file.clone();
+        let read = self.in_table(table, move |folder, table| {
+            trades::read(folder.read_whole(table, &file)?, file.hash).map_err(io::Error::other)
         });
         read.await
+    }
+
+    /// Returns the files of a table's latest version.
+    pub(crate) async fn live_files(&self, table: &str) -> Result<Vec<DataFile>, StoreError> {
+        let live = self.query_table(table, VersionStore::live_files).await?;
+        Ok(live.into_iter().map(|kept| kept.file).collect())
+    }
+
+    /// Runs a query about one table against the version store, off the async runtime.
+    pub(crate) async fn query_table<T: Send + 'static>(
+        &self,
+        table: &str,
+        query: impl FnOnce(&VersionStore, &str) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let table = table.to_owned();
+        self.versions.run_query(move |store| query(store, &table)).await
+    }
+
+    /// Runs a blocking operation on one table's files, off the async runtime.
+    pub(super) async fn in_table<T: Send + 'static>(
+        &self,
+        table: &str,
+        act: impl FnOnce(&Folder, &str) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let table = table.to_owned();
+        self.in_folder(move |folder| act(folder, &table)).await
     }
 
     /// Runs a blocking operation on the tables' folder, off the async runtime.

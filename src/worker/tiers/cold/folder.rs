@@ -4,6 +4,7 @@
 //!
 //! All calls block. An unresponsive store causes an error, and is never taken to mean that a file is missing.
 
+use crate::lock;
 use crate::tiers::cold::storage::{
     ChunkReader, DiskStorage, Storage, host_disk, none_if_not_found, parallel_map,
 };
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 const DELTA_LOG_FOLDER: &str = "_delta_log";
 const STAGE_FOLDER: &str = ".stage";
@@ -56,11 +57,8 @@ impl Folder {
     /// Fails if the group is unknown or the worker's user is not a member.
     pub fn shared(disk: Arc<dyn Disk>, root: PathBuf, group: &str) -> io::Result<Self> {
         disk.create_dir_all(&root)?;
-        Self::new(
-            disk.clone(),
-            root.join(STAGE_FOLDER),
-            Box::new(DiskStorage::new(disk, root).shared_with(group)?),
-        )
+        let storage = DiskStorage::new(disk.clone(), root.clone()).shared_with(group)?;
+        Self::new(disk, root.join(STAGE_FOLDER), Box::new(storage))
     }
 
     /// Opens tables in `storage`, staging files below `root` in the host's file system.
@@ -160,6 +158,9 @@ impl Folder {
         let done = || -> Result<DataFile, FileError> {
             let rows = merge::merge(table, parts, self.create_staged(&staged)?, is_cancelled)?;
             let (hash, bytes) = hash_and_len(self.open_input(&staged)?)?;
+            let symbols = files.iter().map(|file| file.symbols.clone()).reduce(|all, more| {
+                all.zip(more).map(|(all, more)| (all.0.min(more.0), all.1.max(more.1)))
+            });
             let merged = DataFile {
                 date: files.first().map(|file| file.date.clone()).unwrap_or_default(),
                 hash,
@@ -167,13 +168,7 @@ impl Folder {
                 rows,
                 first_us: files.iter().map(|file| file.first_us).min().unwrap_or(0),
                 last_us: files.iter().map(|file| file.last_us).max().unwrap_or(0),
-                symbols: files
-                    .iter()
-                    .map(|file| file.symbols.clone())
-                    .reduce(|all, more| {
-                        all.zip(more).map(|(all, more)| (all.0.min(more.0), all.1.max(more.1)))
-                    })
-                    .flatten(),
+                symbols: symbols.flatten(),
                 csv_of: None,
             };
             if rows != files.iter().map(|file| file.rows).sum::<u64>() {
@@ -223,6 +218,12 @@ impl Folder {
     /// Reads up to `max` bytes of a file from offset `from`. Returns no bytes past the end.
     pub fn read(&self, table: &str, file: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
         self.storage.read(&format!("{table}/{file}"), from, max)
+    }
+
+    /// Reads a data file completely, without verifying it.
+    pub(super) fn read_whole(&self, table: &str, file: &DataFile) -> io::Result<Bytes> {
+        let max = usize::try_from(file.bytes).unwrap_or(usize::MAX);
+        self.read(table, &file.path(), 0, max).map(Bytes::from)
     }
 
     /// Returns whether a file exists and matches its hash. Moves a damaged file to `.stage`.
@@ -412,9 +413,7 @@ impl Folder {
     fn open_input(&self, path: &Path) -> io::Result<InputFile> {
         let file = self.disk.open(path, OpenMode::Read)?;
         let (len, file) = (file.len()?, Mutex::new(file));
-        Ok(InputFile::new(len, move |buf, offset| {
-            file.lock().unwrap_or_else(PoisonError::into_inner).read_at(buf, offset)
-        }))
+        Ok(InputFile::new(len, move |buf, offset| lock(&file).read_at(buf, offset)))
     }
 
     fn create_staged(&self, path: &Path) -> io::Result<FileStream> {
@@ -503,10 +502,10 @@ pub(super) fn hash_and_len(of: impl Read) -> io::Result<(Hash, u64)> {
 mod tests {
     use super::*;
     use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
+    use crate::tiers::cold::tests::{data_file as file, empty_version};
     use cryptorun_archive::checkpoint;
     use cryptorun_archive::trades::{self, TableTrade, Taker};
     use cryptorun_archive::version::Version;
-    use cryptorun_core::types::token::Token;
     use cryptorun_platform::clock::SystemClock;
     use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
 
@@ -528,54 +527,24 @@ mod tests {
         folder.storage.replace(&staged, name).unwrap();
     }
 
-    fn file(bytes: &[u8]) -> DataFile {
-        DataFile {
-            date: "2026-01-10".to_owned(),
-            hash: Hash::of(bytes),
-            bytes: bytes.len() as u64,
-            rows: 1,
-            first_us: 1,
-            last_us: 2,
-            ..DataFile::default()
-        }
-    }
-
     fn entry(number: u64, at: u64) -> VersionEntry {
-        let (previous, ids) = (Hash::ZERO, BTreeMap::new());
-        let (settings, files, replaced) = (None, vec![file(b"x")], Vec::new());
-        let (at, token) = (WallTime(at), Token { incarnation: 0, epoch: 1 });
-        VersionEntry::new(
-            "trades",
-            Version {
-                notes: Default::default(),
-                number,
-                at,
-                token,
-                previous,
-                settings,
-                files,
-                replaced,
-                ids,
-            },
-        )
+        let version = empty_version(number, WallTime(at), Hash::ZERO);
+        VersionEntry::new("trades", Version { files: vec![file(b"x")], ..version })
     }
 
     #[test]
     fn partial_transfer_is_visible_only_when_complete_and_verified() {
         on_each_storage(|folder| {
             let (good, sent) = (file(b"one two"), b"one two");
+            let state = |file: &DataFile| {
+                (folder.received_bytes(file), folder.has("trades", file).unwrap())
+            };
             folder.incoming(&good).unwrap().add(&sent[..4]).unwrap();
-            assert_eq!(
-                (folder.received_bytes(&good), folder.has("trades", &good).unwrap()),
-                (4, false)
-            );
+            assert_eq!(state(&good), (4, false));
             let mut rest = folder.incoming(&good).unwrap();
             rest.add(&sent[4..]).unwrap();
             folder.finish_incoming("trades", &good, rest).unwrap();
-            assert_eq!(
-                (folder.received_bytes(&good), folder.has("trades", &good).unwrap()),
-                (0, true)
-            );
+            assert_eq!(state(&good), (0, true));
             assert!(folder.verify_file("trades", &good).unwrap());
             assert_eq!(folder.read("trades", &good.path(), 4, 2).unwrap(), b"tw");
             assert_eq!(folder.read("trades", &good.path(), 7, 2).unwrap(), b"");
@@ -584,10 +553,7 @@ mod tests {
             let mut corrupted = folder.incoming(&other).unwrap();
             corrupted.add(b"threx").unwrap();
             assert!(folder.finish_incoming("trades", &other, corrupted).is_err());
-            assert_eq!(
-                (folder.received_bytes(&other), folder.has("trades", &other).unwrap()),
-                (0, false)
-            );
+            assert_eq!(state(&other), (0, false));
         });
     }
 
@@ -600,9 +566,7 @@ mod tests {
             folder.put("trades", &file(b"two"), b"two").unwrap();
             folder.put("trades", &file(b"three"), b"three").unwrap();
             // Corrupt the file without changing its length.
-            folder.write_staged(&folder.stage.join("bent"), b"thrxx").unwrap();
-            let corrupted = format!("trades/{}", file(b"three").path());
-            folder.storage.replace(&folder.stage.join("bent"), &corrupted).unwrap();
+            write(folder, &data_file_name("trades", &file(b"three")), b"thrxx");
             folder.put_all(&["one", "two", "three", "one"].map(of)).unwrap();
             for text in ["one", "two", "three"] {
                 assert!(folder.verify_file("trades", &file(text.as_bytes())).unwrap(), "{text}");
@@ -641,30 +605,22 @@ mod tests {
             write(folder, &data_file_name("trades", &good), b"one twx");
             write(folder, &data_file_name("trades", &short), b"thr");
             let missing = folder.missing("trades", all.clone()).unwrap();
-            assert_eq!(
-                missing,
-                [short.clone(), gone.clone()],
-                "a length check misses same-length corruption"
-            );
+            assert_eq!(missing, all[1..], "a length check misses same-length corruption");
             folder.put("trades", &short, b"three").unwrap();
             assert_eq!(folder.damaged("trades", all).unwrap(), [good.clone(), gone]);
             assert!(!folder.has("trades", &good).unwrap());
-            assert!(
-                !folder.verify_file("trades", &good).unwrap(),
-                "a missing file fails verification"
-            );
+            assert!(!folder.verify_file("trades", &good).unwrap(), "the file is missing now");
             let kept =
                 folder.disk.read(&folder.stage.join(format!("{}.damaged", good.hash))).unwrap();
             assert_eq!(kept, b"one twx");
 
-            let (of, later) = (BTreeSet::new(), WallTime(u64::MAX));
-            assert_eq!(
-                folder.unreferenced_files("trades", &of, later).unwrap()[0].hash,
-                short.hash
-            );
-            assert!(folder.unreferenced_files("trades", &of, WallTime(1)).unwrap().is_empty());
-            let needed = BTreeSet::from([short.path()]);
-            assert!(folder.unreferenced_files("trades", &needed, later).unwrap().is_empty());
+            let unreferenced = |needed: &[String], before| {
+                let needed = needed.iter().cloned().collect();
+                folder.unreferenced_files("trades", &needed, WallTime(before)).unwrap()
+            };
+            assert_eq!(unreferenced(&[], u64::MAX)[0].hash, short.hash);
+            assert!(unreferenced(&[], 1).is_empty());
+            assert!(unreferenced(&[short.path()], u64::MAX).is_empty());
             folder.remove("trades", &short).unwrap();
             assert!(!folder.has("trades", &short).unwrap());
         });
@@ -679,10 +635,8 @@ mod tests {
             folder.publish(&versions[2]).unwrap();
             assert!(folder.publish(&entry(2, 5_000)).is_err());
             assert!(folder.is_published(&versions[2]).unwrap());
-            assert_eq!(
-                [1, 3, 9].map(|count| folder.published_count("trades", count).unwrap()),
-                [3; 3]
-            );
+            let counts = [1, 3, 9].map(|count| folder.published_count("trades", count).unwrap());
+            assert_eq!(counts, [3; 3]);
 
             let lengths = folder.entries("trades").unwrap();
             write(folder, &entry_name("trades", 1), b"{}");
@@ -706,13 +660,8 @@ mod tests {
             let number = RETAINED_CHECKPOINT_INTERVAL;
             let point = |bytes: &[u8]| {
                 folder.put_checkpoint("trades", number, bytes).unwrap();
-                folder
-                    .put_checkpoint_pointer(
-                        "trades",
-                        number,
-                        &checkpoint::pointer(number, bytes, 1, 0),
-                    )
-                    .unwrap();
+                let pointer = checkpoint::pointer(number, bytes, 1, 0);
+                folder.put_checkpoint_pointer("trades", number, &pointer).unwrap();
             };
             assert!(!folder.has_checkpoint("trades", number));
             for bytes in [&b"before"[..], b"after it"] {

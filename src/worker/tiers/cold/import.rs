@@ -123,13 +123,13 @@ impl ImportQueue {
     async fn audit_once(
         &self,
         note: Option<&ImportNote>,
-        audit: impl AsyncFnOnce() -> Result<(), String>,
+        audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
     ) -> Result<(), BatchImportError> {
         let act = note.map(|note| (note.id.clone(), note.by.clone(), note.reverts));
         if act.as_ref().is_some_and(|act| lock(&self.audited).contains(act)) {
             return Ok(());
         }
-        audit().await.map_err(BatchImportError::Unaudited)?;
+        audit().await?;
         let mut audited = lock(&self.audited);
         audited.truncate(AUDITED_MAX);
         act.into_iter().for_each(|act| audited.push_front(act));
@@ -144,7 +144,7 @@ impl Copier {
         sink: &Sink,
         session: &SessionState,
         work: ImportJob,
-        audit: impl AsyncFnOnce() -> Result<(), String>,
+        audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
     ) -> Result<ImportJobResult, BatchImportError> {
         let token = session.holds(&self.scope).map(|held| held.token);
         let writes =
@@ -154,10 +154,8 @@ impl Copier {
         let reaches = |peer: &DirectivePeer| {
             peer.region != *own && self.regions.is_reachable(&self.scope, &peer.region)
         };
-        if !is_dry
-            && directive
-                .is_some_and(|it| it.has_other_members(own) && !it.peers.iter().any(reaches))
-        {
+        let directive = directive.filter(|it| it.has_other_members(own));
+        if !is_dry && directive.is_some_and(|it| !it.peers.iter().any(reaches)) {
             return Err(BatchImportError::NotReplicated);
         }
         match &work {

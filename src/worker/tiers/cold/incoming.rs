@@ -56,11 +56,9 @@ impl Folder {
     /// Starts receiving a file, or resumes a partial transfer.
     pub fn incoming(&self, file: &DataFile) -> io::Result<IncomingFile> {
         let path = self.staged_path(file);
+        let partial = none_if_not_found(self.disk.open(&path, OpenMode::Write))?;
         let mut file =
-            FileStream::new(match none_if_not_found(self.disk.open(&path, OpenMode::Write))? {
-                Some(partial) => partial,
-                None => self.disk.open(&path, OpenMode::Create)?,
-            });
+            FileStream::new(partial.map_or_else(|| self.disk.open(&path, OpenMode::Create), Ok)?);
         let mut hasher = blake3::Hasher::new();
         // Hashing leaves the stream at its end, ready for the next part.
         hasher.update_reader(&mut file)?;
@@ -75,9 +73,8 @@ impl Folder {
         mut received: IncomingFile,
     ) -> io::Result<()> {
         received.wait_for_sync()?;
-        if (Hash(*received.hasher.finalize().as_bytes()), received.hasher.count())
-            != (file.hash, file.bytes)
-        {
+        let hash = Hash(*received.hasher.finalize().as_bytes());
+        if (hash, received.hasher.count()) != (file.hash, file.bytes) {
             self.disk.remove(&received.path)?;
             let text = format!("{} failed its checksum after the transfer", file.path());
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));

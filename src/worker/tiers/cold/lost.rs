@@ -2,6 +2,7 @@
 //!
 //! The next version omits those files, so that the rest of the table stays readable and writable.
 
+use crate::lock;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::replica::TableReplica;
@@ -10,7 +11,7 @@ use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::net::CallError;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -42,28 +43,12 @@ pub struct PendingLosses(Mutex<BTreeMap<String, BTreeSet<DataFile>>>);
 
 impl PendingLosses {
     pub fn add(&self, table: &str, file: DataFile) {
-        self.all().entry(table.to_owned()).or_default().insert(file);
-    }
-
-    /// Returns a table's pending losses that are still in `live`, and forgets the others.
-    pub fn of(&self, table: &str, live: &BTreeSet<DataFile>) -> Vec<DataFile> {
-        let mut all = self.all();
-        let Some(files) = all.get_mut(table) else { return Vec::new() };
-        files.retain(|file| live.contains(file));
-        files.iter().cloned().collect()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.all().values().all(BTreeSet::is_empty)
+        lock(&self.0).entry(table.to_owned()).or_default().insert(file);
     }
 
     /// Discards all pending losses when this worker stops writing. They must be reported again to the next holder.
     pub fn clear(&self) {
-        self.all().clear();
-    }
-
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<DataFile>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).clear();
     }
 }
 
@@ -86,8 +71,8 @@ impl TableReplica {
             Ok(None)
         });
         let (table, file) = found.await?.ok_or_else(|| MarkLostError::Unknown(path.to_owned()))?;
-        let (of, wanted) = (table.clone(), file.clone());
-        if copier.in_folder(move |folder| folder.has(&of, &wanted)).await? {
+        let wanted = file.clone();
+        if copier.in_table(&table, move |folder, table| folder.has(table, &wanted)).await? {
             return Err(MarkLostError::PresentLocally);
         }
         for region in self.members().await? {
@@ -122,15 +107,15 @@ impl TableReplica {
 }
 
 impl Copier {
-    /// Returns the lost files that the table's next version must remove.
-    pub async fn pending_lost_files(
-        &self,
-        table: &'static str,
-    ) -> Result<Vec<DataFile>, StoreError> {
-        if self.pending_losses.is_empty() {
+    /// Returns the lost files that the table's next version must remove, and forgets those that are already removed.
+    pub async fn pending_lost_files(&self, table: &str) -> Result<Vec<DataFile>, StoreError> {
+        if lock(&self.pending_losses.0).values().all(BTreeSet::is_empty) {
             return Ok(Vec::new());
         }
-        let live = self.versions.run_query(move |store| store.live_files(table)).await?;
-        Ok(self.pending_losses.of(table, &live.into_iter().map(|kept| kept.file).collect()))
+        let live = BTreeSet::from_iter(self.live_files(table).await?);
+        let mut all = lock(&self.pending_losses.0);
+        let Some(files) = all.get_mut(table) else { return Ok(Vec::new()) };
+        files.retain(|file| live.contains(file));
+        Ok(files.iter().cloned().collect())
     }
 }

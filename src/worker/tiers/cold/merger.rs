@@ -138,6 +138,7 @@ fn plan(files: &[TableFile], now: WallTime, room: u64) -> Option<Vec<DataFile>> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tiers::cold::tests::data_file;
     use cryptorun_core::types::position::Hash;
 
     const NOON: u64 = 1_768_046_400_000; // 2026-01-10
@@ -146,15 +147,8 @@ mod tests {
     fn file(date: &str, at: u64, bytes: u64, merged: bool) -> TableFile {
         let hash = Hash::of(format!("{date} {at}").as_bytes());
         let (first_us, last_us) = (at * 1_000, at * 1_000 + 9);
-        let file = DataFile {
-            date: date.to_owned(),
-            hash,
-            bytes,
-            rows: 1,
-            first_us,
-            last_us,
-            ..DataFile::default()
-        };
+        let file =
+            DataFile { date: date.to_owned(), hash, bytes, first_us, last_us, ..data_file(b"") };
         TableFile { file, since: WallTime(at), merged, until: None }
     }
 
@@ -170,18 +164,12 @@ mod tests {
                 let sum = replaced.iter().map(|file| file.bytes).sum();
                 files.retain(|kept| !replaced.contains(&kept.file));
                 let at = replaced[0].first_us / 1_000;
-                files.push(TableFile {
-                    since: WallTime(at),
-                    ..file(&replaced[0].date, at, sum, true)
-                });
-                files.sort_by(|a, b| {
-                    (&a.file.date, a.file.first_us).cmp(&(&b.file.date, b.file.first_us))
-                });
+                files.push(file(&replaced[0].date, at, sum, true));
+                files.sort_by_key(|it| (it.file.date.clone(), it.file.first_us));
                 written += sum;
             }
-            let of_day = |day: &[TableFile]| day.len();
-            most = most
-                .max(files.chunk_by(|a, b| a.file.date == b.file.date).map(of_day).max().unwrap());
+            let days = files.chunk_by(|a, b| a.file.date == b.file.date);
+            most = most.max(days.map(<[_]>::len).max().unwrap());
         }
         (files, most, written)
     }

@@ -1,7 +1,8 @@
 //! Tracks the files and bytes still to be copied for each table, so that users can see a long copy's progress.
 
+use crate::lock;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 /// The number of requested files that have not arrived yet, and their remaining bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -14,17 +15,13 @@ pub struct PendingFiles {
 pub struct CopyProgress(Mutex<BTreeMap<String, PendingFiles>>);
 
 impl CopyProgress {
-    pub fn of(&self, table: &str) -> PendingFiles {
-        self.all().get(table).copied().unwrap_or_default()
+    pub fn pending(&self, table: &str) -> PendingFiles {
+        lock(&self.0).get(table).copied().unwrap_or_default()
     }
 
     /// Starts tracking a transfer. Its files count as pending until the returned guard is dropped.
     pub fn begin(&self) -> CopyGuard<'_> {
         CopyGuard { progress: self, left: BTreeMap::new() }
-    }
-
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, PendingFiles>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -53,13 +50,13 @@ impl CopyGuard<'_> {
 
     fn update(&mut self, table: &str, change: impl Fn(&mut PendingFiles)) {
         change(self.left.entry(table.to_owned()).or_default());
-        change(self.progress.all().entry(table.to_owned()).or_default());
+        change(lock(&self.progress.0).entry(table.to_owned()).or_default());
     }
 }
 
 impl Drop for CopyGuard<'_> {
     fn drop(&mut self) {
-        let mut all = self.progress.all();
+        let mut all = lock(&self.progress.0);
         for (table, left) in &self.left {
             if let Some(of) = all.get_mut(table) {
                 of.files = of.files.saturating_sub(left.files);
@@ -84,10 +81,10 @@ mod tests {
         }
         first.record_bytes("trades", 100);
         first.finish_file("trades");
-        assert_eq!(progress.of("trades"), PendingFiles { files: 3, bytes: 200 });
+        assert_eq!(progress.pending("trades"), PendingFiles { files: 3, bytes: 200 });
         drop(second);
-        assert_eq!(progress.of("trades"), PendingFiles { files: 1, bytes: 50 });
+        assert_eq!(progress.pending("trades"), PendingFiles { files: 1, bytes: 50 });
         drop(first);
-        assert_eq!(progress.of("trades"), PendingFiles::default());
+        assert_eq!(progress.pending("trades"), PendingFiles::default());
     }
 }

@@ -6,12 +6,13 @@
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Level, Quote, Source};
+use crate::lock;
 use crate::tiers::cold::to_table_scale;
 use crate::tiers::hot::HotTier;
 use cryptorun_archive::quotes;
 use cryptorun_platform::clock::Clock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -56,11 +57,9 @@ impl RecentQuotes {
             let second = clock.wall().0 / 1_000;
             if second > last {
                 last = second;
-                self.record(second, |source| {
-                    hot.quote_with_status(source)
-                        .filter(|offer| offer.stale.is_none())
-                        .map(|it| it.quote)
-                });
+                let fresh =
+                    |source: &Source| hot.quote_with_status(source).filter(|it| it.stale.is_none());
+                self.record(second, |source| Some(fresh(source)?.quote));
             }
         }
     }
@@ -69,15 +68,10 @@ impl RecentQuotes {
         for source in &self.sources {
             // Clear the update time, so that quotes with equal prices and quantities compare equal.
             let quote = quote(source).map(|quote| Quote { at_us: 0, ..quote });
-            let mut all = self.runs();
-            let stretches = all.entry(source.clone()).or_default();
-            while stretches
-                .front()
-                .is_some_and(|first| first.seconds.last + BUFFER_SECONDS <= second)
-            {
-                stretches.pop_front();
-            }
-            match (stretches.back_mut(), quote) {
+            let mut all = lock(&self.runs);
+            let runs = all.entry(source.clone()).or_default();
+            while runs.pop_front_if(|run| run.seconds.last + BUFFER_SECONDS <= second).is_some() {}
+            match (runs.back_mut(), quote) {
                 (_, None) => {}
                 (Some(QuoteRun { seconds, quote }), Some(now))
                     if *quote == now && seconds.last + 1 == second =>
@@ -86,7 +80,7 @@ impl RecentQuotes {
                 }
                 (_, Some(quote)) => {
                     let seconds = IdRange { first: second, last: second };
-                    stretches.push_back(QuoteRun { seconds, quote });
+                    runs.push_back(QuoteRun { seconds, quote });
                 }
             }
         }
@@ -94,7 +88,7 @@ impl RecentQuotes {
 
     /// Returns a pair's buffered quotes after the second `after`, spanning at most [`SECONDS_MAX`].
     fn quotes_after(&self, source: &Source, after: u64) -> Vec<(u64, Quote)> {
-        let all = self.runs();
+        let all = lock(&self.runs);
         let seconds =
             all.get(source).into_iter().flatten().flat_map(|QuoteRun { seconds, quote }| {
                 (seconds.first.max(after + 1)..=seconds.last).map(|second| (second, *quote))
@@ -102,10 +96,6 @@ impl RecentQuotes {
         let mut seconds = seconds.peekable();
         let first = seconds.peek().map_or(0, |(second, _)| *second);
         seconds.take_while(|(second, _)| *second < first + SECONDS_MAX).collect()
-    }
-
-    fn runs(&self) -> MutexGuard<'_, BTreeMap<Source, VecDeque<QuoteRun>>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -162,11 +152,7 @@ fn row(source: &Source, second: u64, quote: Quote) -> quotes::TableQuote {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ingest::model::VenueId;
-
-    fn source() -> Source {
-        Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() }
-    }
+    use crate::ingest::test_util::source;
 
     fn quote_with_bid(bid: i64) -> Quote {
         let level = |price| Level { price, qty: 3 };
@@ -214,7 +200,7 @@ mod tests {
         for second in 0..3 * BUFFER_SECONDS {
             recent.record(second + 1, |_| Some(quote_with_bid(second as i64)));
         }
-        assert_eq!(recent.runs()[&source()].len() as u64, BUFFER_SECONDS);
+        assert_eq!(lock(&recent.runs)[&source()].len() as u64, BUFFER_SECONDS);
         let mut new = NewQuotes::new(recent);
         let (mut versions, mut last) = (0, 0);
         while let [(first, _), .., (end, _)] = next(&mut new)[..] {

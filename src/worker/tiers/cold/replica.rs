@@ -22,7 +22,7 @@ use crate::storage::findings::StoredPart;
 use crate::tiers::cold::copier::{Copier, CopyError, MissingFile};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::storage::MAX_CONCURRENT_REQUESTS;
-use crate::tiers::cold::versions::{RetainedRange, TableFile, VersionEntry};
+use crate::tiers::cold::versions::{RetainedRange, TableFile, VersionEntry, VersionStore};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::version::DataFile;
 use cryptorun_client::session::state::SessionState;
@@ -33,7 +33,7 @@ use damage::DamageLog;
 use publish::WrittenCheckpoint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -142,7 +142,7 @@ impl TableReplica {
         clock: Arc<dyn Clock>,
         scan_interval: Duration,
     ) -> Self {
-        let (publish_lock, scan_lock) = Default::default();
+        let (inventories, publish_lock, scan_lock, checkpoints, skipped) = Default::default();
         let damage = DamageLog::new(sink.scope().clone(), Arc::clone(&clock), scan_interval);
         Self {
             sink,
@@ -150,20 +150,18 @@ impl TableReplica {
             session,
             clock,
             scan_interval,
-            inventories: Mutex::default(),
+            inventories,
             publish_lock,
             scan_lock,
-            checkpoints: Mutex::default(),
-            skipped: Mutex::default(),
+            checkpoints,
+            skipped,
             damage,
         }
     }
 
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        tokio::join!(
-            self.publish_and_scan_loop(&stop),
-            stop.run_until_cancelled(self.keep_scrubbing_logs())
-        );
+        let scrub = stop.run_until_cancelled(self.keep_scrubbing_logs());
+        tokio::join!(self.publish_and_scan_loop(&stop), scrub);
     }
 
     async fn publish_and_scan_loop(&self, stop: &CancellationToken) {
@@ -200,7 +198,7 @@ impl TableReplica {
 
     /// Returns each table's state as of the last scan.
     pub fn inventory(&self) -> BTreeMap<String, Inventory> {
-        let mut tables = self.inventories().clone();
+        let mut tables = lock(&self.inventories).clone();
         for (table, inventory) in &mut tables {
             inventory.damaged = self.damage.recent(table);
         }
@@ -227,13 +225,13 @@ impl TableReplica {
             }
             let day = if table == first { day } else { String::new() };
             let seen = shown.get(&table).cloned().unwrap_or_default();
-            let (of, at) = (table.clone(), until.unwrap_or(WallTime(u64::MAX)));
-            let snapshot = self.copier.versions.run_query(move |store| {
-                let (now, last) = (store.last_at(&of, seen.versions, at)?, store.last(&of)?);
+            let at = until.unwrap_or(WallTime(u64::MAX));
+            let snapshot = self.copier.query_table(&table, move |store, table| {
+                let (now, last) = (store.last_at(table, seen.versions, at)?, store.last(table)?);
                 let Some((now, last)) = now.zip(last) else { return Ok(None) };
                 let reach = store.retained_range(&last, last.version.at)?;
-                store.verify_files(&of)?;
-                let files = store.files(&of, now.version.at.min(reach.since))?;
+                store.verify_files(table)?;
+                let files = store.files(table, now.version.at.min(reach.since))?;
                 Ok(Some((now, reach, files)))
             });
             // Report files that block publication only in the first part of a partial scan.
@@ -263,11 +261,8 @@ impl TableReplica {
             };
             if is_first {
                 self.verify_chain(&table, reach, &mut now).await?;
-                self.scrub_log(
-                    &table,
-                    if verify_contents { LogDepth::All } else { LogDepth::Newest },
-                )
-                .await?;
+                let depth = if verify_contents { LogDepth::All } else { LogDepth::Newest };
+                self.scrub_log(&table, depth).await?;
             }
             let ends = options.from.as_ref().map(|_| begun + PARTIAL_SCAN_DURATION);
             self.scan_files(&table, reach, files, &options, (day, ends), &mut now).await?;
@@ -281,7 +276,7 @@ impl TableReplica {
                 tracing::error!(%scope, table, missing, files = ?now.missing_paths, "files are missing in every region");
             }
             now.damaged = self.damage.recent(&table);
-            now.ahead = self.inventories().get(&table).map_or(0, |seen| seen.ahead);
+            now.ahead = lock(&self.inventories).get(&table).map_or(0, |seen| seen.ahead);
             let is_part = now.next.is_some();
             if until.is_none() && is_first && !is_part {
                 self.save_scan_result(&table, &now);
@@ -296,7 +291,7 @@ impl TableReplica {
 
     /// Saves the results of a full scan. The version count is left unchanged, because publishing maintains it.
     fn save_scan_result(&self, table: &str, now: &Inventory) {
-        let mut seen = self.inventories();
+        let mut seen = lock(&self.inventories);
         let seen = seen.entry(table.to_owned()).or_default();
         (seen.fetched, seen.missing) = (now.fetched, now.missing);
         (seen.breaks_at, seen.verified_chain) = (now.breaks_at, now.verified_chain);
@@ -310,10 +305,8 @@ impl TableReplica {
         reach: RetainedRange,
         now: &mut Inventory,
     ) -> Result<(), ReplicaError> {
-        let (mut next, mut head) = match now.verified_chain {
-            Some((next, head)) => (next, Some(head)),
-            None => (reach.first, None),
-        };
+        let (next, mut head) = now.verified_chain.unzip();
+        let mut next = next.unwrap_or(reach.first);
         while next < now.versions {
             let page = self.page(table, next, u64::MAX).await?;
             let page: Vec<VersionEntry> =
@@ -351,10 +344,8 @@ impl TableReplica {
                 (true, false) => now.add(&kept.file),
                 (false, _) => {}
             }
-            if kept.file.date >= from
-                && !is_over
-                && (is_in || until.is_none() && kept.since <= now.at)
-            {
+            let is_readable = is_in || until.is_none() && kept.since <= now.at;
+            if kept.file.date >= from && !is_over && is_readable {
                 needed.push(kept.file);
             }
         }
@@ -368,15 +359,12 @@ impl TableReplica {
                 break;
             }
             day = next;
-            let (of, page) = (table.to_owned(), page.to_vec());
-            let lacks = move |folder: &Folder| match verify_contents {
-                true => folder.damaged(&of, page),
-                false => folder.missing(&of, page),
-            };
-            missing.extend(self.copier.in_folder(lacks).await?);
-            if missing.len() >= PAGE_SIZE
-                || missing.iter().map(|file| file.bytes).sum::<u64>() >= FETCH_BATCH_BYTES
-            {
+            let (check, page) =
+                (if verify_contents { Folder::damaged } else { Folder::missing }, page.to_vec());
+            let lacks = move |folder: &Folder, table: &str| check(folder, table, page);
+            missing.extend(self.copier.in_table(table, lacks).await?);
+            let bytes: u64 = missing.iter().map(|file| file.bytes).sum();
+            if missing.len() >= PAGE_SIZE || bytes >= FETCH_BATCH_BYTES {
                 self.fetch_and_count(table, std::mem::take(&mut missing), now).await;
             }
         }
@@ -397,26 +385,13 @@ impl TableReplica {
             return files;
         }
         // Only live files count as damage. A region that was far behind may not have fetched replaced files yet.
-        let of = table.to_owned();
-        let live = self
-            .copier
-            .versions
-            .run_query(move |store| store.live_files(&of))
-            .await
-            .unwrap_or_default();
-        let live: BTreeSet<DataFile> = live.into_iter().map(|kept| kept.file).collect();
-        files
-            .iter()
-            .filter(|file| live.contains(file))
-            .for_each(|file| self.damage.record_damage(table, file));
+        let live = BTreeSet::from_iter(self.copier.live_files(table).await.unwrap_or_default());
+        for file in files.iter().filter(|file| live.contains(file)) {
+            self.damage.record_damage(table, file);
+        }
         let wanted = files.iter().map(|file| MissingFile::new(table, file.clone())).collect();
-        let missing = self
-            .copier
-            .fetch_missing(wanted, None)
-            .await
-            .err()
-            .map(|CopyError(it)| it)
-            .unwrap_or_default();
+        let fetched = self.copier.fetch_missing(wanted, None).await;
+        let missing = fetched.err().map(|CopyError(it)| it).unwrap_or_default();
         for missing in &missing {
             tracing::warn!(scope = %self.sink.scope(), why = missing.error_message(), "a file is missing");
         }
@@ -429,42 +404,26 @@ impl TableReplica {
         missing
     }
 
+    /// Returns the next versions of a table, starting at number `from`, among the records up to `upto`.
     async fn page(
         &self,
         table: &str,
         from: u64,
         upto: u64,
-    ) -> Result<Vec<VersionEntry>, ReplicaError> {
-        let table = table.to_owned();
+    ) -> Result<Vec<VersionEntry>, StoreError> {
+        self.copier
+            .query_table(table, move |store, table| store.versions(table, from, upto, PAGE_SIZE))
+            .await
+    }
+
+    async fn version(&self, table: &str, number: u64) -> Result<Option<VersionEntry>, StoreError> {
+        let read =
+            move |store: &VersionStore, table: &str| store.versions(table, number, u64::MAX, 1);
         Ok(self
             .copier
-            .versions
-            .run_query(move |store| store.versions(&table, from, upto, PAGE_SIZE))
-            .await?)
-    }
-
-    async fn version(
-        &self,
-        table: &str,
-        number: u64,
-    ) -> Result<Option<VersionEntry>, ReplicaError> {
-        let table = table.to_owned();
-        let found = self
-            .copier
-            .versions
-            .run_query(move |store| Ok(store.versions(&table, number, u64::MAX, 1)?.pop()));
-        Ok(found.await?.filter(|entry| entry.version.number == number))
-    }
-
-    fn checkpoints(&self) -> MutexGuard<'_, BTreeMap<(String, u64), WrittenCheckpoint>> {
-        lock(&self.checkpoints)
-    }
-
-    fn skipped(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        lock(&self.skipped)
-    }
-
-    fn inventories(&self) -> MutexGuard<'_, BTreeMap<String, Inventory>> {
-        self.inventories.lock().unwrap_or_else(PoisonError::into_inner)
+            .query_table(table, read)
+            .await?
+            .pop()
+            .filter(|entry| entry.version.number == number))
     }
 }

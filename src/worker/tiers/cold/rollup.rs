@@ -87,8 +87,7 @@ impl Rollup {
             copier.fetch_missing(needed.collect(), None).await?;
             let folder = Arc::clone(&copier.folder);
             let sum = move || work.sum(folder.open_verified(CANDLES, &files)?);
-            let done = copier.versions.run_blocking(sum).await.ok_or(WriterError::Stopped)?;
-            let done = done?;
+            let done = copier.versions.run_blocking(sum).await.ok_or(WriterError::Stopped)??;
             summed.minutes.extend(done.minutes);
             summed.longer.extend(done.longer);
         }
@@ -132,13 +131,8 @@ impl Rollup {
             });
             let due: BTreeSet<(Interval, u64)> = candles.collect();
             let ends = due.iter().map(|(interval, first)| first + interval.minutes() - 1).max();
-            if let Some(more) = newly_complete_range(
-                before,
-                &minutes,
-                ends.unwrap_or(0).max(last),
-                reach.is_contiguous,
-                settled_to,
-            ) {
+            let (last, follows) = (ends.unwrap_or(0).max(last), reach.is_contiguous);
+            if let Some(more) = newly_complete_range(before, &minutes, last, follows, settled_to) {
                 whole.insert_range(more);
                 gained.entry(pair.clone()).or_default().insert_range(more);
             }
@@ -274,9 +268,7 @@ impl Aggregator {
 
     /// Adds a minute's final revision to the running totals.
     fn add(&mut self, minute: Option<TableCandle>) {
-        let Some(minute) = minute else {
-            return self.next_pair();
-        };
+        let Some(minute) = minute else { return self.next_pair() };
         let at = minute.open_us / MINUTE_US;
         for interval in Interval::LONGER {
             let first = at - at % interval.minutes();
@@ -284,10 +276,8 @@ impl Aggregator {
             match self.sums.get_mut(&(interval, first)) {
                 Some(sum) => series::add(sum, &minute),
                 None => {
-                    let sum = TableCandle {
-                        complete: minute.complete && *is_whole,
-                        ..series::begin(interval, &minute)
-                    };
+                    let complete = minute.complete && *is_whole;
+                    let sum = TableCandle { complete, ..series::begin(interval, &minute) };
                     self.sums.insert((interval, first), sum);
                 }
             }

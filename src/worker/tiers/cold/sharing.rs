@@ -84,24 +84,15 @@ mod tests {
     use super::*;
     use crate::tiers::cold::folder::Folder;
     use crate::tiers::cold::storage::host_disk;
+    use crate::tiers::cold::tests::data_file;
     use cryptorun_archive::version::DataFile;
-    use cryptorun_core::types::position::Hash;
 
     #[test]
     fn group_can_read_only_table_files() {
         let data = tempfile::tempdir().unwrap();
         let root = data.path().join("cold-global");
         let put = |folder: Folder, date: &str| {
-            let hash = Hash::of(date.as_bytes());
-            let file = DataFile {
-                date: date.to_owned(),
-                hash,
-                bytes: 10,
-                rows: 1,
-                first_us: 0,
-                last_us: 0,
-                ..DataFile::default()
-            };
+            let file = DataFile { date: date.to_owned(), ..data_file(date.as_bytes()) };
             folder.put("trades", &file, date.as_bytes()).unwrap();
             root.join("trades").join(file.path())
         };
@@ -110,14 +101,10 @@ mod tests {
         let new = put(Folder::shared(host_disk(), root.clone(), &group).unwrap(), "2026-01-11");
         let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
         for file in [old, new] {
-            assert_eq!(
-                file.ancestors().take(4).map(mode).collect::<Vec<_>>(),
-                [0o640, 0o750, 0o750, 0o710]
-            );
+            let modes: Vec<_> = file.ancestors().take(4).map(mode).collect();
+            assert_eq!(modes, [0o640, 0o750, 0o750, 0o710]);
         }
-        assert_eq!(
-            (mode(&root.join(".stage")), gid_in("ab:x:7:\na:x:9:ana\n", "a")),
-            (0o700, Some(9))
-        );
+        assert_eq!(mode(&root.join(".stage")), 0o700);
+        assert_eq!(gid_in("ab:x:7:\na:x:9:ana\n", "a"), Some(9));
     }
 }

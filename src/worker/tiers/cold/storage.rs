@@ -76,10 +76,8 @@ impl DiskStorage {
 
     /// Lets a Unix group read the tables. The disk must be backed by the host's file system.
     pub fn shared_with(self, group: &str) -> io::Result<Self> {
-        Ok(Self {
-            sharing: Some(Sharing::start(self.disk.display_path(&self.root), group)?),
-            ..self
-        })
+        let sharing = Sharing::start(self.disk.display_path(&self.root), group)?;
+        Ok(Self { sharing: Some(sharing), ..self })
     }
 
     /// Durably moves staged files to their final paths.
@@ -178,10 +176,8 @@ impl Storage for DiskStorage {
     }
 
     fn create_all(&self, files: &[(PathBuf, String)]) -> io::Result<Vec<bool>> {
-        let mut created = Vec::with_capacity(files.len());
-        for (_, name) in files {
-            created.push(self.len(name)?.is_none());
-        }
+        let created = files.iter().map(|(_, name)| self.len(name).map(|len| len.is_none()));
+        let created = created.collect::<io::Result<Vec<bool>>>()?;
         let new = files.iter().zip(&created).filter(|(_, created)| **created);
         let new = new.map(|((staged, name), _)| (self.root.join(name), staged.as_path()));
         self.publish(&new.collect())?;
@@ -200,17 +196,6 @@ impl Storage for DiskStorage {
     fn close(&self) {}
 }
 
-/// A folder of the host's file system, for tests.
-#[cfg(test)]
-pub struct LocalStorage(pub PathBuf);
-
-#[cfg(test)]
-impl LocalStorage {
-    pub fn open(&self) -> DiskStorage {
-        DiskStorage::new(host_disk(), self.0.clone())
-    }
-}
-
 /// Returns the host's file system, without a root prefix.
 pub(crate) fn host_disk() -> Arc<dyn Disk> {
     Arc::new(RealDisk::new(""))
@@ -225,10 +210,8 @@ pub fn parallel_map<T: Sync, A: Send>(
     for some in of.chunks(MAX_CONCURRENT_REQUESTS) {
         let answers: io::Result<Vec<A>> = thread::scope(|scope| {
             let running: Vec<_> = some.iter().map(|one| scope.spawn(|| act(one))).collect();
-            let ended = running.into_iter().map(|one| one.join());
-            ended
-                .map(|it| it.unwrap_or_else(|_| Err(io::Error::other("a thread failed"))))
-                .collect()
+            let failed = || Err(io::Error::other("a thread failed"));
+            running.into_iter().map(|one| one.join().unwrap_or_else(|_| failed())).collect()
         });
         done.extend(answers?);
     }

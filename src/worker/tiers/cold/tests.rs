@@ -5,18 +5,19 @@ mod datasets;
 pub(crate) mod imports;
 mod steps;
 
+use super::closed::ClosedCandles;
 use super::copier::{Copier, MissingFile};
 use super::folder::Folder;
 use super::lost::MarkLostError;
 use super::replica::{ScanOptions, TableReplica};
-use super::storage::LocalStorage;
-use super::transfer::FilePart;
-use super::transfer::{FILES, FileServer};
+use super::storage::{DiskStorage, host_disk};
+use super::transfer::{FILES, FilePart, FileServer};
 use super::versions::{self, SharedVersionStore, VersionEntry};
 use super::writer::TableWriter;
 use super::*;
 use crate::ingest::feed::{FeedEvent, Via};
-use crate::ingest::model::{Side, Source, Trade, VenueId};
+use crate::ingest::model::{Side, Trade};
+use crate::ingest::test_util::source;
 use crate::replication::access::Access;
 use crate::replication::access::tests::{directive, session};
 use crate::replication::follower::{BlobCopier, FollowStep, Follower};
@@ -30,7 +31,7 @@ use crate::storage::fenced_log::fence::{Sink, SinkConfig};
 use crate::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_archive::version::{TableSettings, Version};
+use cryptorun_archive::version::{DataFile, TableSettings, Version};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer};
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -114,7 +115,6 @@ impl DirectPeer {
 struct Site {
     folder: TempDir,
     clock: Arc<ManualClock>,
-    platform: Platform,
     sink: Sink,
     copier: Arc<Copier>,
     replica: Arc<TableReplica>,
@@ -137,7 +137,7 @@ fn directive_with_peer(by: &str) -> Directive {
     Directive { scope: cold(), peers, epochs, ..directive(None) }
 }
 
-fn site(region: &'static str, peer_link: &'static str) -> Site {
+fn site(region: &'static str, other: &'static str) -> Site {
     let folder = tempfile::tempdir().unwrap();
     let clock = Arc::new(ManualClock::new(WallTime(1_766_000_000_000)));
     let platform = Platform {
@@ -159,37 +159,24 @@ fn site(region: &'static str, peer_link: &'static str) -> Site {
         segment_bytes: 64 << 10,
     };
     let sink = Sink::open(&platform, place, &cold(), &region.into(), driver()).unwrap();
-    let known = session();
-    known.direct(vec![directive_with_peer(peer_link)]);
+    let session = session();
+    session.direct(vec![directive_with_peer(other)]);
     let (service, sent, wire) = Default::default();
-    let link = Arc::new(DirectPeer { from: region, service, sent, wire });
-    let locate = Box::new(|_, _| {});
-    let regions = Regions::new(link.clone(), clock.clone(), BTreeMap::new(), locate);
-    let own_clock = clock.clone();
-    regions.register(&cold(), &peer(peer_link));
+    let peer_link = Arc::new(DirectPeer { from: region, service, sent, wire });
+    let regions =
+        Regions::new(peer_link.clone(), clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
+    regions.register(&cold(), &peer(other));
     let writes_left = Arc::new(AtomicUsize::new(usize::MAX));
-    let disk =
-        FailingStorage { disk: LocalStorage(folder.path().to_owned()), left: writes_left.clone() };
-    let tables = Arc::new(Folder::with_storage(folder.path(), Box::new(disk)).unwrap());
+    let disk = DiskStorage::new(host_disk(), folder.path().to_owned());
+    let disk = Box::new(FailingStorage { disk, left: writes_left.clone() });
+    let tables = Arc::new(Folder::with_storage(folder.path(), disk).unwrap());
     let copier = Arc::new(Copier::new(cold(), tables, versions, regions));
-    let replica = replica(&sink, &copier, &known, &own_clock);
+    let replica = replica(&sink, &copier, &session, &clock);
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 64 << 10, ..usual };
     let event_log =
-        EventLog::open(clock, platform.disk.clone(), settings, Arc::new(driver)).unwrap();
-    let (clock, session, peer_link) = (own_clock, known, link);
-    Site {
-        folder,
-        clock,
-        platform,
-        sink,
-        copier,
-        replica,
-        session,
-        event_log,
-        peer_link,
-        writes_left,
-    }
+        EventLog::open(clock.clone(), platform.disk, settings, Arc::new(driver)).unwrap();
+    Site { folder, clock, sink, copier, replica, session, event_log, peer_link, writes_left }
 }
 
 fn replica(
@@ -204,10 +191,7 @@ fn replica(
 
 impl TableReplica {
     /// Marks a file as lost, as the API does, but without an audit entry.
-    async fn mark_lost(
-        &self,
-        path: &str,
-    ) -> Result<(String, cryptorun_archive::version::DataFile), super::lost::MarkLostError> {
+    async fn mark_lost(&self, path: &str) -> Result<(String, DataFile), MarkLostError> {
         let (table, file) = self.confirm_lost(path).await?;
         self.copier.pending_losses.add(&table, file.clone());
         Ok((table, file))
@@ -215,9 +199,27 @@ impl TableReplica {
 }
 
 impl Site {
-    /// Creates a replica with no in-memory state, as after a restart.
-    fn new_replica(&self) -> Arc<TableReplica> {
-        replica(&self.sink, &self.copier, &self.session, &self.clock)
+    async fn join_first_epoch(&self) {
+        self.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+    }
+
+    /// Seals the sink, and starts epoch `number` of `holder` at `start`.
+    async fn join_epoch(&self, number: u64, holder: &str, start: Position) {
+        self.sink.seal(token(number)).await.unwrap();
+        self.sink.acknowledge(vec![epoch_of(number, holder, start)]).await.unwrap();
+    }
+
+    async fn begin_writing(&self, closed: Option<ClosedCandles>) -> TableWriter {
+        let consumer = self.event_log.consumer("cold/global").unwrap();
+        let (copier, clock) = (self.copier.clone(), self.clock.clone());
+        let mut writer = TableWriter::new(consumer, [source()].into(), copier, clock, closed, KEEP);
+        writer.begin().await.unwrap();
+        writer
+    }
+
+    fn follower(&self) -> Follower {
+        let blobs = Some(self.copier.clone() as Arc<dyn BlobCopier>);
+        Follower::new(self.sink.clone(), self.copier.regions.clone(), blobs)
     }
 
     /// Returns the data service that the region `other` connects to.
@@ -230,7 +232,7 @@ impl Site {
         known.direct(vec![directive]);
         let access = Access::new(known.clone(), self.sink.region().clone(), BTreeMap::new());
         let sinks = BTreeMap::from([(cold(), self.sink.clone())]);
-        let service = DataService::new(sinks, known, access, self.platform.clock.clone());
+        let service = DataService::new(sinks, known, access, self.clock.clone());
         let files = FileServer(BTreeMap::from([(cold(), self.copier.clone())]));
         Arc::new(service.with_streams([FILES], Arc::new(files)))
     }
@@ -289,17 +291,16 @@ impl Site {
         }
     }
 
-    /// Returns the number of files in the latest version of `trades`.
-    async fn live_file_count(&self) -> u64 {
-        self.copier.versions.run_query(|store| store.live_files(TRADES)).await.unwrap().len() as u64
+    /// Returns the files in the latest version of `trades`.
+    async fn live_files(&self) -> Vec<DataFile> {
+        self.copier.live_files(TRADES).await.unwrap()
     }
 
     /// Returns the ids of all trades in the latest version.
     async fn ids(&self) -> Vec<u64> {
         let mut ids = Vec::new();
-        for kept in self.copier.versions.run_query(|store| store.live_files(TRADES)).await.unwrap()
-        {
-            let trades = self.copier.read_trades(TRADES, &kept.file).await.unwrap();
+        for file in self.live_files().await {
+            let trades = self.copier.read_trades(TRADES, &file).await.unwrap();
             ids.extend(trades.iter().map(|trade| trade.id));
         }
         ids
@@ -319,20 +320,39 @@ impl Site {
 
     /// Scans `trades`, and returns the numbers of published versions, fetched files and missing files.
     async fn scan_counts(&self, verify_contents: bool) -> (u64, u64, u64) {
-        let found = self
-            .replica
-            .scan(ScanOptions { verify_contents, ..ScanOptions::default() })
-            .await
-            .unwrap()
-            .remove(TRADES)
-            .unwrap_or_default();
+        let options = ScanOptions { verify_contents, ..ScanOptions::default() };
+        let found = self.replica.scan(options).await.unwrap().remove(TRADES).unwrap_or_default();
         assert_eq!(found.breaks_at, None);
         (found.versions, found.fetched, found.missing)
     }
 }
 
-fn source() -> Source {
-    Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() }
+/// Returns the description of a file of one row with this content.
+pub(super) fn data_file(content: &[u8]) -> DataFile {
+    let (date, hash, bytes) = ("2026-01-10".to_owned(), Hash::of(content), content.len() as u64);
+    DataFile { date, hash, bytes, rows: 1, first_us: 1, last_us: 2, ..DataFile::default() }
+}
+
+/// Returns a version of the first epoch that changes nothing.
+pub(super) fn empty_version(number: u64, at: WallTime, previous: Hash) -> Version {
+    let (settings, files, replaced, ids, notes) = Default::default();
+    Version { number, at, token: token(1), previous, settings, files, replaced, ids, notes }
+}
+
+/// Returns a region without peers, in its first epoch.
+async fn lone_site() -> Site {
+    let site = site(EAST, NO_PEER);
+    site.join_first_epoch().await;
+    site
+}
+
+/// Starts an empty region that replicates everything from `east`.
+async fn new_replica_of(east: &Site) -> Site {
+    let new = site(WEST, EAST);
+    new.peer_link.service.set(east.service(WEST)).ok().unwrap();
+    new.join_first_epoch().await;
+    catch_up(&mut new.follower()).await;
+    new
 }
 
 /// Returns two regions, a writer for the first and a follower for the second.
@@ -346,25 +366,19 @@ async fn pair_with_residency(home: Option<&str>) -> (Site, Site, TableWriter, Fo
     east.peer_link.service.set(west.service(EAST)).ok().unwrap();
     let directive = Directive { residency: home.map(Into::into), ..directive_with_peer(WEST) };
     west.peer_link.service.set(east.service_as(directive)).ok().unwrap();
-    let epochs = vec![epoch_of(1, EAST, Position::START)];
-    for site in [&east, &west] {
-        site.sink.acknowledge(epochs.clone()).await.unwrap();
-    }
-    let consumer = east.event_log.consumer("cold/global").unwrap();
-    let clock = east.platform.clock.clone();
-    let mut writer =
-        TableWriter::new(consumer, [source()].into(), east.copier.clone(), clock, None, KEEP);
-    writer.begin().await.unwrap();
-    let blobs = Some(west.copier.clone() as Arc<dyn BlobCopier>);
-    let follower = Follower::new(west.sink.clone(), west.copier.regions.clone(), blobs);
+    east.join_first_epoch().await;
+    west.join_first_epoch().await;
+    let (writer, follower) = (east.begin_writing(None).await, west.follower());
     (east, west, writer, follower)
 }
 
 /// Replicates until both regions have all records and the holder has the acknowledgement.
 async fn catch_up(follower: &mut Follower) {
-    while follower.step(&directive_with_peer(EAST), Some(&EAST.into())).await
-        != FollowStep::CaughtUp
-    {}
+    while step(follower).await != FollowStep::CaughtUp {}
+}
+
+async fn step(follower: &mut Follower) -> FollowStep {
+    follower.step(&directive_with_peer(EAST), Some(&EAST.into())).await
 }
 
 #[tokio::test]
@@ -374,16 +388,10 @@ async fn replicated_version_is_published_and_lost_files_are_refetched() {
     assert_eq!(east.commit(&mut writer).await, 1);
     assert_eq!(east.scan_counts(false).await, (0, 0, 0), "no second region has the version");
 
-    let directive = directive_with_peer(EAST);
-    let step = follower.step(&directive, Some(&EAST.into())).await;
-    assert_eq!(step, FollowStep::Applied { count: 1, crosses_epoch: true });
+    assert_eq!(step(&mut follower).await, FollowStep::Applied { count: 1, crosses_epoch: true });
     assert_eq!(west.scan_counts(false).await, (1, 0, 0));
-    assert_eq!(
-        east.scan_counts(false).await,
-        (0, 0, 0),
-        "east has not received west's acknowledgement"
-    );
-    follower.step(&directive, Some(&EAST.into())).await;
+    assert_eq!(east.scan_counts(false).await, (0, 0, 0), "west has not acknowledged it yet");
+    step(&mut follower).await;
     assert_eq!(east.scan_counts(false).await, (1, 0, 0));
 
     // Reread the event log, as after a takeover. No trade is written twice.
@@ -392,8 +400,8 @@ async fn replicated_version_is_published_and_lost_files_are_refetched() {
     assert_eq!(east.commit(&mut writer).await, 0);
     east.ingest_trades(15..25).await;
     assert_eq!(east.commit(&mut writer).await, 1);
-    follower.step(&directive, Some(&EAST.into())).await;
-    follower.step(&directive, Some(&EAST.into())).await;
+    step(&mut follower).await;
+    step(&mut follower).await;
     assert_eq!(west.ids().await, (1..25).collect::<Vec<_>>());
 
     assert_eq!(west.scan_counts(false).await, (2, 0, 0));
@@ -424,9 +432,9 @@ async fn a_file_that_two_tasks_want_is_fetched_once() {
     let (east, west, mut writer, _) = pair().await;
     east.ingest_trades(1..20).await;
     east.commit(&mut writer).await;
-    let files = east.copier.versions.run_query(|store| store.live_files(TRADES)).await.unwrap();
-    let bytes: u64 = files.iter().map(|kept| kept.file.bytes).sum();
-    let files: Vec<_> = files.into_iter().map(|kept| MissingFile::new(TRADES, kept.file)).collect();
+    let files = east.live_files().await;
+    let bytes: u64 = files.iter().map(|file| file.bytes).sum();
+    let files: Vec<_> = files.into_iter().map(|file| MissingFile::new(TRADES, file)).collect();
     let fetch = || west.copier.fetch_missing(files.clone(), None);
     let (first, second) = tokio::join!(fetch(), fetch());
     first.unwrap();
@@ -441,10 +449,10 @@ async fn resident_history_appears_on_no_wire() {
         let (east, west, mut writer, mut follower) = pair_with_residency(home).await;
         east.ingest_trades(1..20).await;
         east.commit(&mut writer).await;
-        let files = east.copier.versions.run_query(|store| store.live_files(TRADES)).await.unwrap();
-        let files = files.into_iter().map(|kept| MissingFile::new(TRADES, kept.file)).collect();
+        let files = east.live_files().await.into_iter();
+        let files = files.map(|file| MissingFile::new(TRADES, file)).collect();
         assert_eq!(west.copier.fetch_missing(files, None).await.is_ok(), home.is_none());
-        let step = follower.step(&directive_with_peer(EAST), Some(&EAST.into())).await;
+        let step = step(&mut follower).await;
         assert_eq!(matches!(step, FollowStep::Applied { .. }), home.is_none(), "{step:?}");
         let wire = west.peer_link.wire.lock().unwrap();
         let has_rows = wire.windows(7).any(|part| part == b"BTC/USD");
@@ -460,25 +468,15 @@ async fn file_marked_lost_is_omitted_from_later_versions() {
     catch_up(&mut follower).await;
     assert_eq!(east.scan_counts(false).await, (1, 0, 0));
     let [first, _] = &east.files()[..] else { panic!("{:?}", east.files()) };
-    let of = |site: &Site| {
-        site.folder
-            .path()
-            .join(TRADES)
-            .join(first.strip_prefix(east.folder.path().join(TRADES)).unwrap())
-    };
-    let path =
-        of(&east).strip_prefix(east.folder.path().join(TRADES)).unwrap().display().to_string();
+    let path = first.strip_prefix(east.folder.path().join(TRADES)).unwrap().display().to_string();
+    let file_in = |site: &Site| site.folder.path().join(TRADES).join(&path);
     assert!(matches!(east.replica.mark_lost("x").await, Err(MarkLostError::Unknown(_))));
     assert!(matches!(east.replica.mark_lost(&path).await, Err(MarkLostError::PresentLocally)));
-    std::fs::remove_file(of(&east)).unwrap();
+    std::fs::remove_file(file_in(&east)).unwrap();
     assert!(matches!(east.replica.mark_lost(&path).await, Err(MarkLostError::PresentInRegion(_))));
-    std::fs::remove_file(of(&west)).unwrap();
+    std::fs::remove_file(file_in(&west)).unwrap();
     assert_eq!(east.scan_counts(false).await, (1, 0, 1));
-    assert_eq!(
-        west.scan_counts(false).await,
-        (0, 0, 1),
-        "no reader there has seen the version yet"
-    );
+    assert_eq!(west.scan_counts(false).await, (0, 0, 1), "the version is unpublished there");
 
     let (table, file) = east.replica.mark_lost(&path).await.unwrap();
     assert_eq!((table.as_str(), file.path()), (TRADES, path));
@@ -496,11 +494,7 @@ async fn file_marked_lost_is_omitted_from_later_versions() {
         assert_eq!(site.ids().await.len() as u64, rest);
     }
     // A new replica catches up on the earlier versions without the lost file.
-    let new = site(WEST, EAST);
-    new.peer_link.service.set(east.service(WEST)).ok().unwrap();
-    new.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
-    let blobs = Some(new.copier.clone() as Arc<dyn BlobCopier>);
-    catch_up(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
+    let new = new_replica_of(&east).await;
     assert_eq!((new.scan_counts(true).await, new.ids().await.len() as u64), ((2, 0, 0), rest));
     // The next version also omits the file, and no loss is pending.
     east.ingest_trades(20..22).await;
@@ -530,11 +524,7 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
         assert_eq!(site.scan_counts(false).await, (versions + 1, 0, 0));
         let found = site.replica.inventory()[TRADES].clone();
         assert_eq!((found.files, found.rows), (1, versions));
-        assert_eq!(
-            site.files().len() as u64,
-            versions + 1,
-            "replaced files are kept for time travel"
-        );
+        assert_eq!(site.files().len() as u64, versions + 1, "replaced files stay readable");
         assert!(site.copier.folder.has_checkpoint(TRADES, versions));
     }
 
@@ -589,21 +579,12 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
     assert_eq!(a, b);
     // When a version from before the compaction is scanned, cleaned-up files are neither missing nor fetched.
     let before = WallTime(1_766_000_000_000 + (versions - 1) * 180_000);
-    let then = west
-        .replica
-        .scan(ScanOptions { until: Some(before), ..ScanOptions::default() })
-        .await
-        .unwrap()
-        .remove(TRADES)
-        .unwrap();
+    let options = ScanOptions { until: Some(before), ..ScanOptions::default() };
+    let then = west.replica.scan(options).await.unwrap().remove(TRADES).unwrap();
     assert_eq!((then.versions, then.cleaned, then.missing), (versions, versions, 0));
 
     // An empty replica applies every record, including those whose files were cleaned up.
-    let new = site(WEST, EAST);
-    new.peer_link.service.set(east.service(WEST)).ok().unwrap();
-    new.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
-    let blobs = Some(new.copier.clone() as Arc<dyn BlobCopier>);
-    catch_up(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
+    let new = new_replica_of(&east).await;
     assert_eq!(new.scan_counts(true).await, (versions + 2, 0, 0));
     assert_eq!((new.files().len(), new.ids().await), (2, east.ids().await));
 }
@@ -618,11 +599,10 @@ async fn compaction_rolled_back_by_promotion_replaces_no_files() {
     catch_up(&mut follower).await;
     let known = east.sink.view().end;
     east.merge(&mut writer).await;
-    assert_eq!(east.copier.versions.run_query(|it| it.live_files(TRADES)).await.unwrap().len(), 1);
+    assert_eq!(east.live_files().await.len(), 1);
     // The other region takes over without the compaction's record.
     for site in [&east, &west] {
-        site.sink.seal(token(2)).await.unwrap();
-        site.sink.acknowledge(vec![epoch_of(2, WEST, known)]).await.unwrap();
+        site.join_epoch(2, WEST, known).await;
         assert_eq!(site.ids().await, (100..132).collect::<Vec<_>>());
     }
     // The compacted file belongs to a fork, and is kept as long as the fork exists.
@@ -636,24 +616,12 @@ async fn compaction_rolled_back_by_promotion_replaces_no_files() {
 
 #[tokio::test(start_paused = true)]
 async fn scan_publishes_whole_log_and_cleanup_prunes_expired_entries() {
-    let site = site(EAST, NO_PEER);
-    site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+    let site = lone_site().await;
     let mut previous = Hash::ZERO;
     let mut entry = |number: u64, at: WallTime| {
-        let (files, replaced, ids, token) = (Vec::new(), Vec::new(), BTreeMap::new(), token(1));
         let settings = TableSettings { created: at, retention_s: KEEP.as_secs() };
         let settings = (number == 0).then_some(settings);
-        let version = Version {
-            notes: Default::default(),
-            number,
-            at,
-            token,
-            previous,
-            settings,
-            files,
-            replaced,
-            ids,
-        };
+        let version = Version { settings, ..empty_version(number, at, previous) };
         let entry = VersionEntry::new(TRADES, version);
         previous = entry.head();
         entry

@@ -1,6 +1,7 @@
 //! Rate limiter for files copied from other regions (`cold.copy_rate`).
 
-use std::sync::{Mutex, PoisonError};
+use crate::lock;
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -22,10 +23,10 @@ impl Throttle {
     pub async fn consume(&self, bytes: usize) {
         let Some(rate) = self.rate else { return };
         let until = {
-            let mut paid_at = self.next_allowed_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut allowed_at = lock(&self.next_allowed_at);
             let now = Instant::now();
-            let from = paid_at.map_or(now, |paid_at| paid_at.max(now));
-            *paid_at.insert(from + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64))
+            let from = allowed_at.map_or(now, |allowed_at| allowed_at.max(now));
+            *allowed_at.insert(from + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64))
         };
         tokio::time::sleep_until(until).await;
     }

@@ -20,6 +20,7 @@ use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_platform::clock::Clock;
+use cryptorun_platform::net::ServiceError;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,15 +51,10 @@ impl TableValidator {
     async fn published_files(&self) -> Result<Vec<(String, Vec<DataFile>)>, StoreError> {
         let mut tables = Vec::new();
         for (table, shown) in self.replica.inventory() {
-            let of = table.clone();
-            let mut files = self
-                .replica
-                .copier
-                .versions
-                .run_query(move |store| {
-                    store.verify_files(&of).and_then(|()| store.live_files(&of))
-                })
-                .await?;
+            let files = self.replica.copier.query_table(&table, |store, table| {
+                store.verify_files(table).and_then(|()| store.live_files(table))
+            });
+            let mut files = files.await?;
             files.retain(|kept| kept.since <= shown.at);
             files.sort_by_key(|kept| Reverse(kept.since));
             tables.push((table, files.into_iter().map(|kept| kept.file).collect()));
@@ -68,10 +64,9 @@ impl TableValidator {
 
     /// Verifies the files' hashes, and fetches damaged files again. Returns whether all are now intact.
     async fn verify(&self, table: &str, files: Vec<DataFile>) -> Result<bool, ReplicaError> {
-        let of = table.to_owned();
         let damaged =
-            self.replica.copier.in_folder(move |folder| folder.damaged(&of, files)).await?;
-        let is_whole = self.replica.repair(table, damaged).await.is_empty();
+            self.replica.copier.in_table(table, |folder, table| folder.damaged(table, files));
+        let is_whole = self.replica.repair(table, damaged.await?).await.is_empty();
         if !is_whole {
             self.replica.damage.rescan();
         }
@@ -91,12 +86,10 @@ impl TableValidator {
             } else if let Some(file) = newest {
                 schema = match self.replica.copier.read_trades(TRADES, &file).await {
                     Ok(rows) if rows.len() as u64 == file.rows => CheckResult::Pass,
-                    Ok(rows) => CheckResult::Fail(format!(
-                        "{} has {} rows, not {}",
-                        file.path(),
-                        rows.len(),
-                        file.rows
-                    )),
+                    Ok(rows) => {
+                        let (path, found) = (file.path(), rows.len());
+                        CheckResult::Fail(format!("{path} has {found} rows, not {}", file.rows))
+                    }
                     Err(error) => CheckResult::Fail(format!("{}: {error}", file.path())),
                 };
             }
@@ -133,10 +126,8 @@ impl TableValidator {
                     return Ok((CheckResult::Pass, false));
                 }
                 ComparisonResponse::Comparable(other) => {
-                    if differs
-                        .replace((region, other.clone()))
-                        .is_some_and(|(_, first)| first == other)
-                    {
+                    let before = differs.replace((region, other.clone()));
+                    if before.is_some_and(|(_, first)| first == other) {
                         let cause = "two other regions agree on other table versions";
                         self.sink.findings().found(StoredPart::Store, cause);
                     }
@@ -145,13 +136,13 @@ impl TableValidator {
                 ComparisonResponse::NoResponse => {}
             }
         }
-        Ok(match differs {
-            Some((region, _)) => (
-                CheckResult::Fail(format!("the tables' versions differ from those in {region}")),
-                false,
-            ),
-            None => (self.others.inconclusive(is_catching_up), is_catching_up),
-        })
+        let Some((region, _)) = differs else {
+            return Ok((self.others.inconclusive(is_catching_up), is_catching_up));
+        };
+        Ok((
+            CheckResult::Fail(format!("the tables' versions differ from those in {region}")),
+            false,
+        ))
     }
 }
 
@@ -197,16 +188,14 @@ impl Validator for TableValidator {
         let (copier, mut is_restored) = (&self.replica.copier, false);
         let damaged =
             copier.versions.run_query(|store| store.damaged_versions(RESTORED_VERSIONS_MAX)).await;
-        for (table, number) in
-            damaged.unwrap_or_default().into_iter().filter(|it| is_valid_table_name(&it.0))
-        {
-            let of = table.clone();
-            let read = copier.in_folder(move |folder| folder.read_entry(&of, number)).await;
-            let Ok(Some(entry)) = read else { continue };
-            let restored = copier
-                .versions
-                .run_query(move |store| store.restore_version(&table, number, &entry));
-            is_restored |= restored.await.unwrap_or(false);
+        let damaged = damaged.unwrap_or_default();
+        for (table, number) in damaged.into_iter().filter(|it| is_valid_table_name(&it.0)) {
+            let read =
+                copier.in_table(&table, move |folder, table| folder.read_entry(table, number));
+            let Ok(Some(entry)) = read.await else { continue };
+            let restore =
+                move |store: &mut VersionStore| store.restore_version(&table, number, &entry);
+            is_restored |= copier.versions.run_query(restore).await.unwrap_or(false);
         }
         is_restored
     }
@@ -215,9 +204,9 @@ impl Validator for TableValidator {
         self.replica.damage.changed().await;
     }
 
-    async fn handle_comparison(&self, _: &[u8]) -> Result<Bytes, String> {
+    async fn handle_comparison(&self, _: &[u8]) -> Result<Bytes, ServiceError> {
         let heads = self.replica.copier.versions.run_query(|store| heads(store)).await;
-        heads.map(|heads| encode(&heads)).map_err(|error| error.to_string())
+        heads.map(|heads| encode(&heads)).map_err(|error| ServiceError(error.to_string()))
     }
 
     /// Reports row counts in trades, which users expect, instead of in table versions, which the log counts.
@@ -232,11 +221,10 @@ impl Validator for TableValidator {
         report.rows = match versions.observer().added() {
             Some(added) => added,
             // Underreporting is safe: it overstates the possible loss of a promotion to this region.
-            None => timeout(REPORT_WAIT, versions.run_query(|it| it.trades_added()))
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .unwrap_or(0),
+            None => {
+                let added = timeout(REPORT_WAIT, versions.run_query(|it| it.trades_added())).await;
+                added.ok().and_then(Result::ok).unwrap_or(0)
+            }
         };
         // Update the counts in the sink, because the merge plan and the merge identify forks by a digest of them.
         drop(timeout(REPORT_WAIT, self.sink.count_fork_rows_with(trades_in)).await);

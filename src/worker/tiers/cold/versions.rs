@@ -21,7 +21,7 @@ use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use files::{files, files_by_end};
 use regions::regions;
-use rusqlite::{Connection, OptionalExtension, Transaction, params};
+use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
 use std::collections::BTreeMap;
 
 /// Maximum length of a table name.
@@ -68,9 +68,8 @@ impl VersionEntry {
     fn decode(take: &mut FieldReader<'_>) -> Result<Self, RecordError> {
         let len = usize::from(take.u8("table")?);
         let name = std::str::from_utf8(take.slice(len, "table")?).ok();
-        let table = name
-            .filter(|name| is_valid_table_name(name))
-            .ok_or(RecordError::Malformed { field: "table" })?;
+        let table = name.filter(|name| is_valid_table_name(name));
+        let table = table.ok_or(RecordError::Malformed { field: "table" })?;
         let number = take.u64("version")?;
         let len = take.u32("entry")? as usize;
         let bytes = take.slice(len, "entry")?.to_vec();
@@ -92,9 +91,8 @@ pub fn decode_record_entries(
 ) -> Result<(BatchHeader, Vec<VersionEntry>), RecordError> {
     let mut take = FieldReader { bytes: record, at: 0 };
     let header = read_header(&mut take)?;
-    let entries: Result<Vec<VersionEntry>, _> =
-        (0..header.rows).map(|_| VersionEntry::decode(&mut take)).collect();
-    let entries = entries?;
+    let entries = (0..header.rows).map(|_| VersionEntry::decode(&mut take));
+    let entries = entries.collect::<Result<_, _>>()?;
     take.expect_end()?;
     Ok((header, entries))
 }
@@ -133,6 +131,11 @@ macro_rules! selected {
     };
 }
 use selected;
+
+const LAST_UP_TO_SEQ: &str = concat!(
+    selected!(),
+    " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
+);
 
 impl TierTables for VersionTable {
     type Row = VersionEntry;
@@ -206,10 +209,10 @@ impl TierTables for VersionTable {
     }
 
     fn discard_undo(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
-        let mut old = tx.prepare_cached(
-            "SELECT name, source, ids FROM ids WHERE seq > 0 AND seq <= ?1 ORDER BY seq, source",
-        )?;
-        let row = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
+        let old =
+            "SELECT name, source, ids FROM ids WHERE seq > 0 AND seq <= ?1 ORDER BY seq, source";
+        let mut old = tx.prepare_cached(old)?;
+        let row = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
         let old: rusqlite::Result<Vec<(String, String, Vec<u8>)>> =
             old.query_map([seq.cast_signed()], row)?.collect();
         for (name, source, ids) in old? {
@@ -245,7 +248,7 @@ impl TierTables for VersionTable {
 }
 
 /// Reads a row of [`selected`] and verifies its checksum.
-fn read_entry_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<VersionEntry> {
+fn read_entry_row(row: &Row<'_>) -> rusqlite::Result<VersionEntry> {
     let (table, number, bytes): (String, i64, Vec<u8>) = (row.get(0)?, row.get(1)?, row.get(2)?);
     match Version::parse(number.cast_unsigned(), &bytes) {
         Ok(version) if row.get(3)? => Ok(VersionEntry { table, version, bytes }),
@@ -272,15 +275,11 @@ fn put_derived(
     let VersionEntry { table, version, .. } = row;
     files::put(tx, before, row)?;
     imports::put(tx, before, seq, row)?;
-    let released = version
-        .notes
-        .released
-        .iter()
-        .map(|(source, ids)| (format!("{RELEASED_PREFIX}{source}"), ids));
-    for (source, ids) in
-        released.chain(version.ids.iter().map(|(source, ids)| (source.clone(), ids)))
-    {
-        add_ids(tx, before, seq, (table, &source), ids::ranges(ids))?;
+    for (source, ids) in &version.notes.released {
+        add_ids(tx, before, seq, (table, &format!("{RELEASED_PREFIX}{source}")), ids::ranges(ids))?;
+    }
+    for (source, ids) in &version.ids {
+        add_ids(tx, before, seq, (table, source), ids::ranges(ids))?;
     }
     Ok(())
 }
@@ -295,12 +294,10 @@ fn add_ids(
     // `seq` 0 holds the union of all settled records, so released ids are subtracted from it.
     let released = source.strip_prefix(RELEASED_PREFIX).filter(|_| seq == 0);
     let source = released.unwrap_or(source);
-    let known: Option<Vec<u8>> = tx
-        .prepare_cached(&format!(
-            "SELECT ids FROM {before}ids WHERE seq = ?1 AND name = ?2 AND source = ?3"
-        ))?
-        .query_row(params![seq.cast_signed(), name, source], |row| row.get(0))
-        .optional()?;
+    let get = format!("SELECT ids FROM {before}ids WHERE seq = ?1 AND name = ?2 AND source = ?3");
+    let key = (seq.cast_signed(), name, source);
+    let known: Option<Vec<u8>> =
+        tx.prepare_cached(&get)?.query_row(key, |row| row.get(0)).optional()?;
     let mut ids: IdSet = decode_ids(&known.unwrap_or_default()).collect();
     more.for_each(|range| {
         if released.is_some() { ids.remove_range(range) } else { ids.insert_range(range) }
@@ -312,6 +309,11 @@ fn add_ids(
     ))?
     .execute(params![seq.cast_signed(), name, source, bytes])?;
     Ok(())
+}
+
+/// Reads a column that stores a `u64` in SQLite's signed integer.
+fn unsigned(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
+    row.get(column).map(i64::cast_unsigned)
 }
 
 fn decode_ids(bytes: &[u8]) -> impl Iterator<Item = IdRange> + '_ {
@@ -331,14 +333,20 @@ impl SqliteStore<VersionTable> {
         limit: usize,
     ) -> Result<Vec<VersionEntry>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        self.select(
-            concat!(selected!(), " FROM version WHERE name = ?1 AND number >= ?2 AND seq <= ?3 ORDER BY number LIMIT ?4"),
-            params![table, from.cast_signed(), i64::try_from(seq).unwrap_or(i64::MAX), limit],
-        )
+        let sql = concat!(
+            selected!(),
+            " FROM version WHERE name = ?1 AND number >= ?2 AND seq <= ?3 ORDER BY number LIMIT ?4"
+        );
+        let seq = i64::try_from(seq).unwrap_or(i64::MAX);
+        self.select_all(sql, params![table, from.cast_signed(), seq, limit], read_entry_row)
     }
 
     pub fn last(&self, table: &str) -> Result<Option<VersionEntry>, StoreError> {
         self.last_up_to_seq(table, u64::MAX)
+    }
+
+    pub fn version_count(&self, table: &str) -> Result<u64, StoreError> {
+        Ok(self.last(table)?.map_or(0, |last| last.version.number + 1))
     }
 
     /// Returns a table's last version among the records up to `seq`.
@@ -347,14 +355,8 @@ impl SqliteStore<VersionTable> {
         table: &str,
         seq: u64,
     ) -> Result<Option<VersionEntry>, StoreError> {
-        let last = self.select(
-            concat!(
-                selected!(),
-                " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
-            ),
-            params![table, i64::try_from(seq).unwrap_or(i64::MAX)],
-        );
-        Ok(last?.pop())
+        let seq = i64::try_from(seq).unwrap_or(i64::MAX);
+        self.select_first(LAST_UP_TO_SEQ, params![table, seq], read_entry_row)
     }
 
     /// Returns the last of the first `count` versions that existed at `at`. Relies on version times only increasing.
@@ -385,47 +387,23 @@ impl SqliteStore<VersionTable> {
         from: u64,
         to: u64,
     ) -> Result<BTreeMap<u64, u64>, StoreError> {
-        let read = || -> rusqlite::Result<_> {
-            let mut query = self.connection().prepare_cached(
-                "SELECT number, length(entry) FROM version
-                 WHERE name = ?1 AND number >= ?2 AND number < ?3",
-            )?;
-            let number =
-                |row: &rusqlite::Row<'_>, at| row.get::<_, i64>(at).map(i64::cast_unsigned);
-            query
-                .query_map(params![table, from.cast_signed(), to.cast_signed()], |row| {
-                    Ok((number(row, 0)?, number(row, 1)?))
-                })?
-                .collect()
-        };
-        read().map_err(|source| self.classify_error(source))
+        let sql = "SELECT number, length(entry) FROM version
+                   WHERE name = ?1 AND number >= ?2 AND number < ?3";
+        let read = |row: &Row<'_>| Ok((unsigned(row, 0)?, unsigned(row, 1)?));
+        let lengths = self.select_all(sql, (table, from.cast_signed(), to.cast_signed()), read)?;
+        Ok(lengths.into_iter().collect())
     }
 
     pub fn tables(&self) -> Result<Vec<String>, StoreError> {
         // One index seek per table, regardless of the number of versions.
-        let read = || -> rusqlite::Result<Vec<String>> {
-            let next = "SELECT min(name) FROM version WHERE name > ?1";
-            let (mut query, mut names) = (self.connection().prepare_cached(next)?, Vec::new());
-            loop {
-                let last = names.last().map_or("", String::as_str);
-                match query.query_row([last], |row| row.get(0))? {
-                    Some(name) => names.push(name),
-                    None => return Ok(names),
-                }
-            }
-        };
-        read().map_err(|source| self.classify_error(source))
-    }
-
-    fn select(
-        &self,
-        sql: &str,
-        with: impl rusqlite::Params,
-    ) -> Result<Vec<VersionEntry>, StoreError> {
-        let read = || -> rusqlite::Result<Vec<VersionEntry>> {
-            self.connection().prepare_cached(sql)?.query_map(with, read_entry_row)?.collect()
-        };
-        read().map_err(|source| self.classify_error(source))
+        let (next, mut names) = ("SELECT min(name) FROM version WHERE name > ?1", Vec::new());
+        loop {
+            let last = names.last().map_or("", String::as_str);
+            let Some(name) = self.select_first(next, [last], |row| row.get(0))?.flatten() else {
+                return Ok(names);
+            };
+            names.push(name);
+        }
     }
 }
 
@@ -434,8 +412,8 @@ pub(crate) mod tests {
     use super::*;
     use crate::storage::fenced_log::record::{BatchKind, BatchRecord, position_after};
     use crate::storage::fenced_log::store::Store as _;
+    use crate::tiers::cold::tests::{data_file, empty_version};
     use cryptorun_archive::version::{DataFile, TableSettings};
-    use cryptorun_core::types::time::WallTime;
     use cryptorun_core::types::token::Token;
     use cryptorun_core::wire::IdSpan;
 
@@ -443,32 +421,15 @@ pub(crate) mod tests {
 
     fn version(number: u64, previous: Hash, first: u64, last: u64) -> VersionEntry {
         let ids = BTreeMap::from([("kraken:BTC/USD".to_owned(), vec![IdSpan { first, last }])]);
-        let file = |of: u64| DataFile {
-            date: "2026-01-10".to_owned(),
-            hash: Hash::of(&of.to_le_bytes()),
-            bytes: 9,
-            rows: 10,
-            first_us: of,
-            last_us: of,
-            ..DataFile::default()
-        };
+        let file =
+            |n: u64| DataFile { rows: 10, first_us: n, last_us: n, ..data_file(&n.to_le_bytes()) };
         let (at, files) = (WallTime(number + 1), vec![file(number)]);
         // Every tenth version is a compaction.
         let replaced = if number % 10 == 9 { number - 9..number } else { 0..0 };
         let replaced = replaced.map(file).collect();
         let settings = (number == 0).then_some(TableSettings { created: at, retention_s: 9 });
-        let token = TOKEN;
-        let version = Version {
-            notes: Default::default(),
-            number,
-            at,
-            token,
-            previous,
-            settings,
-            files,
-            replaced,
-            ids,
-        };
+        let version =
+            Version { settings, files, replaced, ids, ..empty_version(number, at, previous) };
         VersionEntry::new("trades", version)
     }
 
@@ -538,10 +499,7 @@ pub(crate) mod tests {
 
     #[test]
     fn ids_match_versions_after_settling_and_rollback() {
-        let mut store = VersionStore::in_memory().unwrap();
-        for (bytes, end) in &chain(70) {
-            store.apply(bytes, end.hash).unwrap();
-        }
+        let mut store = store_with(&chain(70));
         assert_eq!(spans(&store), [IdRange { first: 0, last: 699 }]);
         // Ids that can no longer be rolled back are merged into one row.
         let tx = store.connection().unchecked_transaction().unwrap();
@@ -560,11 +518,7 @@ pub(crate) mod tests {
 
     #[test]
     fn staged_snapshot_replaces_the_whole_store() {
-        let (mut full, mut new) =
-            (VersionStore::in_memory().unwrap(), VersionStore::in_memory().unwrap());
-        for (bytes, end) in chain(50) {
-            full.apply(&bytes, end.hash).unwrap();
-        }
+        let (full, mut new) = (store_with(&chain(50)), store_with(&[]));
         let rows = full.row_snapshot().unwrap();
         let (mut after, mut anew) = (None, true);
         loop {

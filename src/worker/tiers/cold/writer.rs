@@ -32,7 +32,7 @@ use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
 use crate::tiers::cold::merger::Merger;
 use crate::tiers::cold::quotes::NewQuotes;
 use crate::tiers::cold::rollup::Rollup;
-use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry};
+use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
 use crate::tiers::cold::{TABLES, TRADES, TRADES_CSV, partition_date, to_table_scale};
 use crate::tiers::coverage::StoredIds;
 use crate::tiers::quality::Prover;
@@ -127,10 +127,10 @@ pub struct TableWriter {
 #[derive(Default)]
 struct WriterState {
     /// Ids of the trades that are in the table or about to be written, by source.
-    ids: BTreeMap<String, IdSet>,
+    ids: IdsBySource,
     new: Vec<TableTrade>,
     /// Time ranges that the pending imported rows without ids cover, by source.
-    covers: BTreeMap<String, IdSet>,
+    covers: IdsBySource,
     /// The ids that imports own.
     imported: IdsBySource,
     /// Live trades that wait until the imported rows with their ids are removed.
@@ -151,7 +151,7 @@ impl WriterState {
     /// Adds a live trade. If an imported row has the same id, the live trade replaces it.
     fn add_live(&mut self, trade: &model::Trade) {
         let source = trade.source.to_string();
-        if self.imported.get(&source).is_some_and(|ids| ids.contains(trade.id)) {
+        if contains(&self.imported, &source, trade.id) {
             self.displacing.insert((source, trade.id), to_table_trade(trade));
         } else {
             self.add(&source, to_table_trade(trade));
@@ -162,14 +162,12 @@ impl WriterState {
     fn release(&mut self, released: &IdsBySource) {
         for (source, released) in released {
             for ids in
-                [&mut self.ids, &mut self.imported].into_iter().filter_map(|it| it.get_mut(source))
+                [self.ids.get_mut(source), self.imported.get_mut(source)].into_iter().flatten()
             {
                 *ids = ids.without(released);
             }
         }
-        let is_free = |(source, id): &(String, u64), _: &mut TableTrade| {
-            released.get(source).is_some_and(|it| it.contains(*id))
-        };
+        let is_free = |(source, id): &(String, u64), _: &mut _| contains(released, source, *id);
         for ((source, _), trade) in self.displacing.extract_if(.., is_free).collect::<Vec<_>>() {
             self.add(&source, trade);
         }
@@ -211,9 +209,8 @@ impl TableWriter {
         closed: Option<ClosedCandles>,
         keep: Duration,
     ) -> Self {
-        let (merger, writing, pending_import_reply) =
-            (Merger::new(Arc::clone(&copier)), None, None);
         Self {
+            merger: Merger::new(Arc::clone(&copier)),
             consumer,
             sources,
             copier,
@@ -221,11 +218,10 @@ impl TableWriter {
             closed,
             rollup: Rollup::default(),
             quotes: None,
-            merger,
             keep,
             csv_after: None,
-            writing,
-            pending_import_reply,
+            writing: None,
+            pending_import_reply: None,
             watermarks: BTreeMap::new(),
             refills: None,
             corrections: Vec::new(),
@@ -249,8 +245,7 @@ impl TableWriter {
     /// Fails if a table has published versions that this worker's store does not know.
     async fn ensure_not_behind_tables(&self) -> Result<(), WriterError> {
         for table in TABLES {
-            let last = self.versions().run_query(move |store| store.last(table)).await?;
-            let known = last.map_or(0, |last| last.version.number + 1);
+            let known = self.copier.query_table(table, VersionStore::version_count).await?;
             let shown =
                 self.copier.in_folder(move |folder| folder.published_count(table, known)).await?;
             if shown > known {
@@ -262,6 +257,15 @@ impl TableWriter {
 
     fn versions(&self) -> &SharedVersionStore {
         &self.copier.versions
+    }
+
+    /// Runs blocking work on the tables' folder, off the async runtime.
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Folder) -> T + Send + 'static,
+    ) -> Result<T, WriterError> {
+        let folder = Arc::clone(&self.copier.folder);
+        self.versions().run_blocking(move || work(&folder)).await.ok_or(WriterError::Stopped)
     }
 
     fn process_events(&mut self, mut events: Vec<LoggedEvent>) {
@@ -296,24 +300,25 @@ impl TableWriter {
         WallTime(marks.and_then(|marks| marks.into_iter().min()).unwrap_or(0) / 1000)
     }
 
+    /// Returns the next version of `table`, which removes the files `replaced` and adds the already written `files`.
+    async fn build_replacement(
+        &self,
+        table: &'static str,
+        token: Token,
+        notes: VersionNotes,
+        replaced: Vec<DataFile>,
+        files: Vec<DataFile>,
+    ) -> Result<VersionEntry, WriterError> {
+        self.build_version(table, token, IdsBySource::new(), notes, replaced, |_| Ok(files)).await
+    }
+
     /// Writes data files with `write`, and returns the next version of `table`, which adds them and removes `replaced`.
     async fn build_version(
         &self,
         table: &'static str,
         token: Token,
-        ids: BTreeMap<String, IdSet>,
-        replaced: Vec<DataFile>,
-        write: impl FnOnce(&Folder) -> Result<Vec<DataFile>, WriterError> + Send + 'static,
-    ) -> Result<VersionEntry, WriterError> {
-        self.build_version_with_notes(table, token, (ids, VersionNotes::default()), replaced, write)
-            .await
-    }
-
-    async fn build_version_with_notes(
-        &self,
-        table: &'static str,
-        token: Token,
-        (ids, mut notes): (BTreeMap<String, IdSet>, VersionNotes),
+        ids: IdsBySource,
+        mut notes: VersionNotes,
         replaced: Vec<DataFile>,
         write: impl FnOnce(&Folder) -> Result<Vec<DataFile>, WriterError> + Send + 'static,
     ) -> Result<VersionEntry, WriterError> {
@@ -353,9 +358,8 @@ impl TableWriter {
             }
             None => (0, now, Hash::ZERO),
         };
-        let retention_s = if table == TRADES_CSV { csv_copies::CSV_RETENTION } else { self.keep }
-            .as_secs()
-            .max(1);
+        let retention = if table == TRADES_CSV { csv_copies::CSV_RETENTION } else { self.keep };
+        let retention_s = retention.as_secs().max(1);
         let created = settings.map_or(at, |settings| settings.created);
         let stated = stated.map(|entry| entry.bytes).unwrap_or_default();
         let schema = schema::from_entry(&stated).unwrap_or_default();
@@ -364,30 +368,27 @@ impl TableWriter {
         let settings = Some(TableSettings { created, retention_s })
             .filter(|told| settings != Some(*told) || is_outdated);
         let schema = grown.unwrap_or(schema);
-        let folder = Arc::clone(&self.copier.folder);
-        let write = move || {
-            let (files, ids) = (write(&folder)?, spans(ids));
+        let write = move |folder: &Folder| {
+            let (files, ids) = (write(folder)?, spans(ids));
             let version =
                 Version { number, at, token, previous, settings, files, replaced, ids, notes };
             Ok(VersionEntry::with_schema(table, version, &schema))
         };
-        self.versions().run_blocking(write).await.unwrap_or(Err(WriterError::Stopped))
+        self.run_blocking(write).await?
     }
 
     /// Builds a version that adds `trades`. `ids` initially holds the time ranges covered by rows without ids.
     async fn build_trades_version(
         &self,
         trades: Vec<TableTrade>,
-        mut ids: BTreeMap<String, IdSet>,
+        mut ids: IdsBySource,
         token: Token,
     ) -> Result<VersionEntry, WriterError> {
         for trade in trades.iter().filter(|trade| !is_synthetic_id(trade.id)) {
             ids.entry(trade.source()).or_default().insert(trade.id);
         }
-        self.build_version(TRADES, token, ids, Vec::new(), move |folder| {
-            write_trades(folder, trades)
-        })
-        .await
+        let write = move |folder: &Folder| write_trades(folder, trades);
+        self.build_version(TRADES, token, ids, VersionNotes::default(), Vec::new(), write).await
     }
 
     /// Returns a version for the finished compaction, if there is one and its input files are still live.
@@ -401,16 +402,14 @@ impl TableWriter {
         if files.is_empty() {
             return Ok(None);
         }
-        let live = self.versions().run_query(move |store| store.live_files(table)).await?;
-        let live: BTreeSet<&DataFile> = live.iter().map(|kept| &kept.file).collect();
+        let live = BTreeSet::from_iter(self.copier.live_files(table).await?);
         let made = files.clone();
         let are_here = move |folder: &Folder| Ok(folder.missing(table, made)?.is_empty());
-        if !replaced.iter().all(|file| live.contains(file))
-            || !self.copier.in_folder(are_here).await?
-        {
+        let are_live = replaced.iter().all(|file| live.contains(file));
+        if !are_live || !self.copier.in_folder(are_here).await? {
             return Ok(None);
         }
-        self.build_version(table, token, BTreeMap::new(), replaced, move |_| Ok(files))
+        self.build_replacement(table, token, VersionNotes::default(), replaced, files)
             .await
             .map(Some)
     }
@@ -459,7 +458,17 @@ fn write_daily_files<R>(
     Ok(files)
 }
 
-fn spans(ids: BTreeMap<String, IdSet>) -> Ids {
+/// Encodes versions as the rows of one record.
+fn to_write(entries: &[VersionEntry]) -> PendingWrite {
+    let rows = entries.iter().flat_map(VersionEntry::encode).collect();
+    PendingWrite { rows, count: entries.len() as u32, ..PendingWrite::default() }
+}
+
+fn contains(sets: &IdsBySource, source: &str, id: u64) -> bool {
+    sets.get(source).is_some_and(|set| set.contains(id))
+}
+
+fn spans(ids: IdsBySource) -> Ids {
     let span = |ids: IdRange| IdSpan { first: ids.first, last: ids.last };
     ids.into_iter()
         .filter(|(_, ids)| !ids.is_empty())
@@ -488,11 +497,8 @@ impl TierWriter for TableWriter {
 
     async fn begin(&mut self) -> Result<(), TierError> {
         self.ensure_not_behind_tables().await?;
-        let ids = self
-            .versions()
-            .run_query(|store| Ok((store.ids(TRADES)?, store.ownership()?.of(None))))
-            .await;
-        let (ids, imported) = ids.map_err(WriterError::from)?;
+        let read = |store: &mut VersionStore| Ok((store.ids(TRADES)?, store.ownership()?.of(None)));
+        let (ids, imported) = self.versions().run_query(read).await.map_err(WriterError::from)?;
         self.writing = Some(WriterState { ids, imported, ..WriterState::default() });
         self.prover.iter_mut().for_each(Prover::begin);
         self.begin_datasets().await?;
@@ -510,7 +516,7 @@ impl TierWriter for TableWriter {
 
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError> {
         if let Some(entry) = self.build_merged_import_version(token).await? {
-            return Ok(PendingWrite { rows: entry.encode(), count: 1, ..PendingWrite::default() });
+            return Ok(to_write(&[entry]));
         }
         let (watermark, acknowledge_up_to) =
             (before.max(self.watermark()), self.consumer.position());
@@ -529,12 +535,10 @@ impl TierWriter for TableWriter {
         if !new.is_empty() {
             made.push(self.build_trades_version(new, covers, token).await?);
         }
-        made.extend(self.build_dataset_versions(token).await?);
-        for entry in made {
-            ready.rows.extend(entry.encode());
-            ready.count += 1;
-        }
-        Ok(ready)
+        made.extend(self.build_candle_versions(token).await?);
+        made.extend(self.build_quotes_version(token).await?);
+        let PendingWrite { rows, count, .. } = to_write(&made);
+        Ok(PendingWrite { rows, count, ..ready })
     }
 
     fn reader(&mut self) -> Option<&mut dyn EventReader> {
@@ -634,8 +638,7 @@ impl Maintenance for TableWriter {
         if made.is_none() {
             made = self.build_csv_version(token).await?;
         }
-        let rows = made.iter().flat_map(VersionEntry::encode).collect();
-        Ok(PendingWrite { rows, count: u32::from(made.is_some()), ..PendingWrite::default() })
+        Ok(to_write(made.as_slice()))
     }
 
     fn import_waiting(&self) -> Arc<Notify> {

@@ -3,10 +3,9 @@
 //! Messages use bincode, so adding a field requires a new call number.
 
 use super::{CoverageTracker, lock};
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{Source, Trade};
-use crate::replication::protocol::{COVERAGE, FACTS, TRADES};
+use crate::replication::protocol::{COVERAGE, FACTS};
 use crate::replication::server::{CallHandler, DataService};
 use crate::scope::conflict::Conflict;
 use crate::storage::codec::{decode, encode};
@@ -16,7 +15,9 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::net::{Peer, ServiceError};
 use cryptorun_platform::segments::LogOffset;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::error::Error;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -63,36 +64,13 @@ pub struct TradesPage {
 }
 
 impl CoverageTracker {
-    /// Handles a coverage request from another region.
-    ///
-    /// # Errors
-    /// Fails if the request is malformed or the event log cannot be read.
-    pub async fn handle_request(
-        &self,
-        region: &RegionName,
-        kind: u8,
-        body: &Bytes,
-    ) -> Result<Bytes, String> {
-        if kind == FACTS {
-            return self.handle_facts_request(region, body);
-        }
-        if kind == COVERAGE {
-            self.ledger.record_summary(region, decode(body)?, self.parts.session.cluster_time());
-            return Ok(encode(&self.summary_for(region)));
-        }
-        let mut request: TradesRequest = decode(body)?;
-        request.wanted.retain(|source, _| self.parts.hot.may_share(source, region));
-        Ok(encode(&self.search_log(request).await?))
-    }
-
     pub(super) async fn summary_exchange_loop(&self) {
         loop {
-            self.refresh_retention().await;
+            if let Some(deleted_to) = self.parts.hot.newly_deleted().await {
+                self.ledger.set_deleted(deleted_to);
+            }
             for partner in self.parts.hot.partners() {
-                let (last, now) = (
-                    lock(&self.last_exchange).get(&partner).copied(),
-                    self.parts.platform.clock.boot(),
-                );
+                let (last, now) = (lock(&self.last_exchange).get(&partner).copied(), self.now());
                 if !self.parts.regions.is_up(&partner.0) {
                     // Forget the last exchange, so that summaries are compared as soon as the link is back.
                     lock(&self.last_exchange).remove(&partner);
@@ -118,54 +96,45 @@ impl CoverageTracker {
         if !self.parts.hot.knows_residencies() {
             return false;
         }
-        let own = encode(&self.summary_for(&region));
-        let answer = self.parts.regions.peers.call(number, COVERAGE, own, RESPONSE_TIMEOUT).await;
-        match answer.map_err(|error| error.to_string()).and_then(|body| decode(&body)) {
+        match self.call_peer(number, COVERAGE, encode(&self.summary_for(&region))).await {
             Ok(summary) => {
                 self.ledger.record_summary(&region, summary, self.parts.session.cluster_time());
-                lock(&self.last_exchange)
-                    .insert((region, number), self.parts.platform.clock.boot());
+                lock(&self.last_exchange).insert((region, number), self.now());
                 true
             }
             Err(why) => {
-                tracing::debug!(%region, why, "no coverage summary");
+                tracing::debug!(%region, why = why.to_string(), "no coverage summary");
                 false
             }
         }
     }
 
-    pub(super) async fn search_peer(
+    /// Calls the worker with this peer number, and decodes its response.
+    pub(super) async fn call_peer<T: DeserializeOwned>(
         &self,
         number: u64,
-        request: &TradesRequest,
-    ) -> Result<TradesPage, String> {
-        let answer =
-            self.parts.regions.peers.call(number, TRADES, encode(request), RESPONSE_TIMEOUT).await;
-        decode(&answer.map_err(|error| error.to_string())?)
+        kind: u8,
+        body: Bytes,
+    ) -> Result<T, Box<dyn Error + Send + Sync>> {
+        Ok(decode(&self.parts.regions.peers.call(number, kind, body, RESPONSE_TIMEOUT).await?)?)
     }
 
-    /// Reads the next page of the event log, and returns the requested trades in that page.
-    pub(super) async fn search_log(&self, request: TradesRequest) -> Result<TradesPage, String> {
+    /// Reads the next page of the event log, and returns the requested trades in that page, or `None` if the log
+    /// cannot be read.
+    pub(super) async fn search_log(&self, request: TradesRequest) -> Option<TradesPage> {
         let held = |(source, ids): (Source, IdSet)| {
             let ids = ids.within(&self.ledger.retained(&source));
             (!ids.is_empty()).then_some((source, ids))
         };
         let mut wanted: SourceIds = request.wanted.into_iter().filter_map(held).collect();
         let from = request.cursor.map(|(segment, offset)| LogOffset { segment, offset });
-        let found = self.parts.hot.search_log(&wanted, from).await;
-        let (mut trades, next) = found.ok_or("the event log cannot be read")?;
+        let (mut trades, next) = self.parts.hot.search_log(&wanted, from).await?;
         trades
             .retain(|trade| wanted.get_mut(&trade.source).is_some_and(|ids| ids.remove(trade.id)));
         wanted.retain(|_, ids| !ids.is_empty());
         self.ledger.apply_corrections(&mut trades);
         let cursor = next.filter(|_| !wanted.is_empty()).map(|at| (at.segment, at.offset));
-        Ok(TradesPage { trades, cursor })
-    }
-
-    async fn refresh_retention(&self) {
-        if let Some(deleted_to) = self.parts.hot.newly_deleted().await {
-            self.ledger.set_deleted(deleted_to);
-        }
+        Some(TradesPage { trades, cursor })
     }
 
     fn summary_for(&self, region: &RegionName) -> CoverageSummary {
@@ -194,6 +163,29 @@ impl CallHandler for CoverageTracker {
         kind: u8,
         body: &Bytes,
     ) -> Result<Bytes, ServiceError> {
-        Ok(self.handle_request(&from.id.region.as_str().into(), kind, body).await?)
+        let (region, hot) = (&RegionName::from(from.id.region.as_str()), &self.parts.hot);
+        match kind {
+            FACTS if !hot.knows_residencies() => {
+                Err("this worker does not know yet where its data may go".into())
+            }
+            FACTS => {
+                let mut page = self.ledger.facts_since(decode(body)?);
+                page.facts.retain(|(source, _)| hot.may_share(source, region));
+                Ok(encode(&page))
+            }
+            COVERAGE => {
+                self.ledger.record_summary(
+                    region,
+                    decode(body)?,
+                    self.parts.session.cluster_time(),
+                );
+                Ok(encode(&self.summary_for(region)))
+            }
+            _ => {
+                let mut request: TradesRequest = decode(body)?;
+                request.wanted.retain(|source, _| hot.may_share(source, region));
+                Ok(encode(&self.search_log(request).await.ok_or("the event log cannot be read")?))
+            }
+        }
     }
 }

@@ -11,8 +11,6 @@ use crate::ingest::sequence::TradeMark;
 use crate::ingest::series;
 use crate::replication::protocol::FACTS;
 use crate::storage::codec::{decode, encode};
-use bytes::Bytes;
-use cryptorun_core::types::region::RegionName;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -88,17 +86,10 @@ impl SourceFacts {
     /// after `last` stays a hole until another region or the venue resolves it.
     pub fn implied_by(&self, last: Option<u64>, trade: &Trade) -> Vec<Fact> {
         let known = self.series.map(|first| first.id).max(last).map(series::offset);
-        match last.filter(|_| Some(series::offset(trade.id)) > known) {
-            Some(last) => {
-                let unused = IdSet::span(last + 2, trade.id - 1);
-                unused
-                    .ranges()
-                    .map(Fact::NotIssued)
-                    .chain([Fact::SeriesBegan(trade.mark())])
-                    .collect()
-            }
-            None => Vec::new(),
-        }
+        let is_later_series = Some(series::offset(trade.id)) > known;
+        let Some(last) = last.filter(|_| is_later_series) else { return Vec::new() };
+        let unused = IdSet::span(last + 2, trade.id - 1);
+        unused.ranges().map(Fact::NotIssued).chain([Fact::SeriesBegan(trade.mark())]).collect()
     }
 }
 
@@ -110,19 +101,6 @@ impl CoverageTracker {
     /// Waits until facts from another region have been received and passed to the feeds.
     pub async fn wait_for_peer_facts(&self) {
         drop(self.has_peer_facts.subscribe().wait_for(|has_peer_facts| *has_peer_facts).await);
-    }
-
-    pub(super) fn handle_facts_request(
-        &self,
-        region: &RegionName,
-        body: &Bytes,
-    ) -> Result<Bytes, String> {
-        if !self.parts.hot.knows_residencies() {
-            return Err("this worker does not know yet where its data may go".to_owned());
-        }
-        let mut page = self.ledger.facts_since(decode(body)?);
-        page.facts.retain(|(source, _)| self.parts.hot.may_share(source, region));
-        Ok(encode(&page))
     }
 
     pub(super) async fn facts_exchange_loop(&self) {

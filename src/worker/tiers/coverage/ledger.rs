@@ -8,8 +8,7 @@ use super::exchange::{CoverageSummary, SourceSummary};
 use super::facts::{FactsPage, SourceFacts};
 use super::{checksum, lock};
 use crate::ingest::feed::{Fact, FeedEvent};
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source, Trade};
 use crate::ingest::sequence::TradeMark;
 use crate::ingest::series;
@@ -173,12 +172,8 @@ impl Ledger {
         let (not_issued, lost) = (self.not_issued(source), self.lost(source));
         let state = lock(&self.0);
         let Some(record) = state.sources.get(source) else { return IdEvidence::default() };
-        IdEvidence {
-            not_issued,
-            lost,
-            latest: record.facts.latest,
-            times_us: record.times_us.clone(),
-        }
+        let (latest, times_us) = (record.facts.latest, record.times_us.clone());
+        IdEvidence { not_issued, lost, latest, times_us }
     }
 
     /// Returns the ids that the venue skipped. Excludes ids that any event log holds, even if the venue omits them.
@@ -199,10 +194,10 @@ impl Ledger {
     pub fn remove_misnumbered(&self, events: &mut Vec<LoggedEvent>) {
         let state = lock(&self.0);
         events.retain(|logged| match &logged.event {
-            FeedEvent::Trade(trade, _) => !state
-                .sources
-                .get(&trade.source)
-                .is_some_and(|it| it.facts.is_misnumbered(trade.mark())),
+            FeedEvent::Trade(trade, _) => {
+                let record = state.sources.get(&trade.source);
+                !record.is_some_and(|it| it.facts.is_misnumbered(trade.mark()))
+            }
             _ => true,
         });
     }
@@ -219,11 +214,9 @@ impl Ledger {
     /// Returns the facts of the sources whose ids are not consecutive.
     pub(super) fn numbering_facts(&self) -> Vec<(Source, SourceFacts)> {
         let state = lock(&self.0);
-        let sources = state
-            .sources
-            .iter()
-            .filter(|(_, it)| !it.facts.not_issued.is_empty() || it.facts.series.is_some());
-        sources.map(|(source, it)| (source.clone(), it.facts.clone())).collect()
+        let facts = state.sources.iter().map(|(source, record)| (source, &record.facts));
+        let facts = facts.filter(|(_, it)| !it.not_issued.is_empty() || it.series.is_some());
+        facts.map(|(source, facts)| (source.clone(), facts.clone())).collect()
     }
 
     /// Records, by source, the last id in segments that the log has deleted.
@@ -255,10 +248,11 @@ impl Ledger {
     /// Returns the lowest id that the log has ever received of each source.
     pub fn first_received(&self) -> BTreeMap<Source, u64> {
         let state = lock(&self.0);
-        let first = |(source, record): (&Source, &SourceRecord)| {
-            Some((source.clone(), record.received.first()?))
-        };
-        state.sources.iter().filter_map(first).collect()
+        state
+            .sources
+            .iter()
+            .filter_map(|(source, it)| Some((source.clone(), it.received.first()?)))
+            .collect()
     }
 
     /// Returns the ids that the log still holds.
@@ -383,12 +377,8 @@ impl Ledger {
             let before_us = times.range(..=id).next_back().map_or(0, |(_, at_us)| *at_us);
             let fits = before_us.saturating_sub(TOLERANCE_US) <= at_us
                 && at_us <= after_us.saturating_add(TOLERANCE_US);
-            (!fits).then(|| {
-                format!(
-                    "id {id} at {} is out of order with the live trades",
-                    WallTime(at_us / 1000)
-                )
-            })
+            let at = WallTime(at_us / 1000);
+            (!fits).then(|| format!("id {id} at {at} is out of order with the live trades"))
         })
     }
 
@@ -422,12 +412,8 @@ impl Ledger {
         let mark = |(id, at_us): (&u64, &u64)| (*id, *at_us);
         let (first, last) = (record.times_us.first_key_value(), record.times_us.last_key_value());
         let ends = first.map(mark).zip(last.map(mark));
-        SourceSummary {
-            source: source.clone(),
-            available: record.retained(),
-            lost: record.lost,
-            ends,
-        }
+        let available = record.retained();
+        SourceSummary { source: source.clone(), available, lost: record.lost, ends }
     }
 
     /// Records another worker's coverage summary.
@@ -454,15 +440,8 @@ impl Ledger {
             (&peer.region, &peer.worker) != (region, &worker)
                 && now.since(peer.heard_at) < PEER_EXPIRY
         });
-        let region = region.clone();
-        state.peers.push(PeerRecord {
-            region,
-            worker,
-            heard_at: now,
-            follows,
-            resident,
-            available,
-        });
+        let (region, heard_at) = (region.clone(), now);
+        state.peers.push(PeerRecord { region, worker, heard_at, follows, resident, available });
     }
 
     /// Records a conflict, unless a higher-ranking decision about the same trade is known.
@@ -518,10 +497,8 @@ impl State {
     /// Returns the ids that this or another event log holds.
     fn available(&self, source: &Source) -> IdSet {
         let mut ids = self.sources.get(source).map(SourceRecord::retained).unwrap_or_default();
-        self.peers
-            .iter()
-            .filter_map(|peer| peer.available.get(source))
-            .for_each(|it| ids.insert_all(it));
+        let others = self.peers.iter().filter_map(|peer| peer.available.get(source));
+        others.for_each(|it| ids.insert_all(it));
         ids
     }
 }

@@ -1,8 +1,8 @@
 //! Background verification of the event log, and recovery of trades lost to corruption.
 
 use crate::ingest::feed::FeedEvent;
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use crate::ingest::ids::{IdSet, SourceIds};
+use crate::run_blocking;
 use crate::storage::event_log::{EventLog, EventLogError};
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, rest_after};
@@ -13,7 +13,6 @@ use cryptorun_platform::segments::LogOffset;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -38,10 +37,8 @@ impl EventLogScrubber {
             for number in self.log.segment_numbers().rev() {
                 let begun = self.platform.clock.boot();
                 if let Err(error) = self.blocking(move |log| log.scrub_segment(number)).await {
-                    tracing::warn!(
-                        error = &error as &dyn std::error::Error,
-                        "cannot scrub the event log"
-                    );
+                    let error = &error as &dyn std::error::Error;
+                    tracing::warn!(error, "cannot scrub the event log");
                 }
                 rest_after(self.platform.clock.boot() - begun).await;
             }
@@ -109,11 +106,9 @@ impl EventLogScrubber {
         &self,
         work: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
     ) -> Result<T, EventLogError> {
-        let (log, (done, result)) = (self.log.clone(), oneshot::channel());
-        self.platform.spawn.blocking(Box::new(move || drop(done.send(work(&log))))).await;
-        result
-            .await
-            .unwrap_or_else(|_| Err(EventLogError::Failed(std::io::ErrorKind::Interrupted.into())))
+        let log = self.log.clone();
+        let done = run_blocking(&*self.platform.spawn, move || work(&log)).await;
+        done.ok_or_else(|| EventLogError::Failed(std::io::ErrorKind::Interrupted.into()))?
     }
 }
 

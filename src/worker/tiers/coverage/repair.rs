@@ -3,15 +3,16 @@
 //! Every region repairs its own event log. A warm or cold scope is repaired by its holder, and the result
 //! reaches the replicas through the scope's chain.
 
-use super::exchange::TradesRequest;
+use super::exchange::{TradesPage, TradesRequest};
 use super::{CoverageTracker, CoveredScope, IdCoverage};
 use crate::ingest::feed::{Fact, FeedEvent, Via};
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{Source, Trade};
 use crate::ingest::pace::exponential_delay;
+use crate::replication::protocol::TRADES;
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
+use crate::storage::codec::encode;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::token::Token;
@@ -68,7 +69,7 @@ impl CoverageTracker {
         let (scope, mut progress) = (self.hot_scope(), RepairState::default());
         loop {
             sleep(REPAIR_INTERVAL).await;
-            if self.parts.platform.clock.boot() >= progress.next_pass {
+            if self.now() >= progress.next_pass {
                 let holes = holes(self.log_coverage());
                 self.repair_pass(&scope, holes, Destination::EventLog, &mut progress).await;
             }
@@ -81,15 +82,11 @@ impl CoverageTracker {
             sleep(scope.grace.min(5 * REPAIR_INTERVAL)).await;
             let Some(lease) = self.parts.session.holds(id) else { continue };
             if progress.corrected.0 != lease.token {
-                let next_pass =
-                    self.parts.platform.clock.boot() + scope.grace.min(NEW_HOLDER_GRACE);
-                progress = RepairState {
-                    corrected: (lease.token, Vec::new()),
-                    next_pass,
-                    ..RepairState::default()
-                };
+                let next_pass = self.now() + scope.grace.min(NEW_HOLDER_GRACE);
+                let corrected = (lease.token, Vec::new());
+                progress = RepairState { corrected, next_pass, ..RepairState::default() };
             }
-            if self.parts.platform.clock.boot() < progress.next_pass {
+            if self.now() < progress.next_pass {
                 continue;
             }
             let Ok(coverages) = self.tier_coverage(id, scope).await else { continue };
@@ -99,7 +96,7 @@ impl CoverageTracker {
                 .iter_mut()
                 .for_each(|(source, ids)| *ids = ids.without(&self.ledger.missing(source)));
             if self.repair_pass(id, holes, Destination::Tier(scope), &mut progress).await {
-                progress.next_pass = self.parts.platform.clock.boot() + scope.grace;
+                progress.next_pass = self.now() + scope.grace;
             }
             self.send_corrections(scope, &mut progress.corrected.1).await;
         }
@@ -127,7 +124,7 @@ impl CoverageTracker {
         } else {
             let wait =
                 exponential_delay(REPAIR_INTERVAL, progress.fruitless_passes, MAX_RETRY_BACKOFF);
-            progress.next_pass = self.parts.platform.clock.boot() + wait;
+            progress.next_pass = self.now() + wait;
             progress.fruitless_passes = progress.fruitless_passes.saturating_add(1);
         }
         recovered > 0
@@ -178,14 +175,15 @@ impl CoverageTracker {
         while count(&request.wanted) > 0 {
             let (page, via) = match peer {
                 Some((region, number)) => {
-                    (self.search_peer(*number, &request).await, Via::Region(region.clone()))
+                    let page = self.call_peer::<TradesPage>(*number, TRADES, encode(&request));
+                    (page.await.ok(), Via::Region(region.clone()))
                 }
                 None => {
                     let request = TradesRequest { wanted: request.wanted.clone(), ..request };
                     (self.search_log(request).await, Via::Log)
                 }
             };
-            let Ok(page) = page else { return Ok(None) };
+            let Some(page) = page else { return Ok(None) };
             for trade in &page.trades {
                 request.wanted.get_mut(&trade.source).map(|ids| ids.remove(trade.id));
             }
@@ -229,7 +227,7 @@ impl CoverageTracker {
                     self.deliver(listed.trades, &Via::History, wanted, to).await?;
                 }
                 Err(why) => {
-                    tracing::debug!(%source, %ids, why, "the venue did not supply missing trades");
+                    tracing::debug!(%source, %ids, why = why.to_string(), "the venue did not supply missing trades");
                     open.remove_range(ids);
                 }
             }
@@ -251,15 +249,11 @@ impl CoverageTracker {
             Destination::Memory(all) => all.extend(trades),
             Destination::Tier(scope) => send(scope, Refill::Missing(trades)).await?,
             Destination::EventLog => {
-                for trade in trades
-                    .into_iter()
-                    .filter(|it| !self.ledger.received(&it.source).contains(it.id))
-                {
-                    self.parts
-                        .events
-                        .send(FeedEvent::Trade(trade, via.clone()))
-                        .await
-                        .map_err(|_| Blocked)?;
+                for trade in trades {
+                    if !self.ledger.received(&trade.source).contains(trade.id) {
+                        let event = FeedEvent::Trade(trade, via.clone());
+                        self.parts.events.send(event).await.map_err(|_| Blocked)?;
+                    }
                 }
             }
         }

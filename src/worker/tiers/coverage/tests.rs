@@ -1,5 +1,7 @@
 use super::*;
-use crate::app::assembly::testkit::{EAST, EU, REGIONS, TestWorkers, WEST, cold, source, warm};
+use crate::app::assembly::testkit::{
+    EAST, EU, REGIONS, TestWorkers, TestWorkersState, WEST, cold, source, warm,
+};
 use crate::ingest::feed::Via;
 use crate::ingest::model::Trade;
 use crate::scope::conflict::Decider;
@@ -85,17 +87,10 @@ async fn quiet_pairs_earlier_trades_reach_the_holder_in_time() {
 #[test]
 fn earlier_trades_become_overdue_after_the_backfill_grace() {
     let (ledger, btc) = (Ledger::default(), source(BTC));
-    let trade = Trade {
-        id: 50,
-        ..crate::app::assembly::testkit::TestWorkersState::default().issue(btc.clone(), 1)
-    };
+    let trade = Trade { id: 50, ..TestWorkersState::default().issue(btc.clone(), 1) };
     ledger.record_events(&[FeedEvent::Trade(trade, Via::Feed)]);
-    let theirs = exchange::SourceSummary {
-        source: btc.clone(),
-        available: IdSet::span(10, 50),
-        lost: IdSet::new(),
-        ends: None,
-    };
+    let (available, lost) = (IdSet::span(10, 50), IdSet::new());
+    let theirs = exchange::SourceSummary { source: btc.clone(), available, lost, ends: None };
     let (worker, conflicts, resident) = Default::default();
     let summary = exchange::CoverageSummary { worker, sources: vec![theirs], conflicts, resident };
     ledger.record_summary(&WEST.into(), summary, WallTime(0));
@@ -112,9 +107,8 @@ async fn symbol_omitted_by_the_holder_is_an_unacknowledged_hole() {
         let found = coverage(&lab, WEST, &scope, ETH).await;
         assert_eq!((found.state, found.holes[0].ids.first), (CoverageState::Repairing, 101));
         assert_eq!(coverage(&lab, WEST, &scope, BTC).await.state, CoverageState::Complete);
-        assert!(
-            lab.check(WEST, &scope, Check::Coverage).cause().ends_with("most of kraken:ETH/USD")
-        );
+        let check = lab.check(WEST, &scope, Check::Coverage);
+        assert!(check.cause().ends_with("most of kraken:ETH/USD"));
     }
     let waiting = lab.site(WEST).shared.log.backlog_bytes()["cold/global"];
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, WEST));
@@ -138,10 +132,8 @@ async fn trades_missed_everywhere_are_refetched_or_marked_lost() {
     lab.run(120, &[BTC]).await;
     assert_eq!(lab.site(WEST).shared.hot.lag(&source(BTC)), Duration::ZERO);
     let found = coverage(&lab, WEST, &hot(WEST), BTC).await;
-    assert_eq!(
-        (found.state, found.holes[0].ids),
-        (CoverageState::Repairing, IdSpan { first: 171, last: 210 })
-    );
+    assert_eq!(found.state, CoverageState::Repairing);
+    assert_eq!(found.holes[0].ids, IdSpan { first: 171, last: 210 });
     assert_eq!(lab.incomplete_candles(EU, BTC).await, 1);
 
     lab.state().is_history_down = false;
@@ -152,11 +144,7 @@ async fn trades_missed_everywhere_are_refetched_or_marked_lost() {
         let MissingTrades { ids, from, to } = found.lost[0];
         assert_eq!((ids, to.since(from)), (IdSpan { first: 180, last: 184 }, Millis::secs(6)));
     }
-    assert_eq!(
-        lab.incomplete_candles(EU, BTC).await,
-        1,
-        "the candle with the lost trades is incomplete"
-    );
+    assert_eq!(lab.incomplete_candles(EU, BTC).await, 1, "the candle with the lost trades");
 }
 
 #[tokio::test(start_paused = true)]
@@ -164,21 +152,9 @@ async fn trades_of_a_lost_file_are_stored_again() {
     let lab = TestWorkers::three([BOTH; 3]);
     lab.run(30, &[BTC, ETH]).await;
     let east = lab.site(EAST);
-    let file = east
-        .tables()
-        .copier
-        .versions
-        .run_query(|store| store.live_files("trades"))
-        .await
-        .unwrap()
-        .remove(1)
-        .file;
-    for region in REGIONS {
-        lab.site(region)
-            .disk
-            .remove(format!("cold-global/trades/{}", file.path()).as_ref())
-            .unwrap();
-    }
+    let file = east.tables().copier.live_files("trades").await.unwrap().remove(1);
+    let path = format!("cold-global/trades/{}", file.path());
+    REGIONS.iter().for_each(|region| lab.site(region).disk.remove(path.as_ref()).unwrap());
     let (table, file) = east.tables().confirm_lost(&file.path()).await.unwrap();
     east.tables().copier.pending_losses.add(&table, file);
     lab.run(100, &[]).await;
@@ -192,12 +168,8 @@ async fn with_a_wrong_trade(lab: &TestWorkers) {
     REGIONS.iter().for_each(|region| lab.start(region, BTC));
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
     lab.run(69, &[BTC]).await;
-    let wrong = Trade {
-        id: 170,
-        price: 99_999,
-        at_us: lab.now().0 * 1000,
-        ..lab.state().venue_trades[0].clone()
-    };
+    let at_us = lab.now().0 * 1000;
+    let wrong = Trade { id: 170, price: 99_999, at_us, ..lab.state().venue_trades[0].clone() };
     let (east, wrong) = (lab.site(EAST).shared, [FeedEvent::Trade(wrong, Via::Feed)]);
     lab.state().cut_off.insert(EAST);
     east.log.append(&wrong).await.unwrap();
@@ -212,11 +184,7 @@ async fn a_correction_reaches_the_candles_and_tables_of_every_region() {
     let lab = TestWorkers::new();
     with_a_wrong_trade(&lab).await;
     lab.run(120, &[]).await;
-    assert_eq!(
-        lab.errors(WEST, "recompute"),
-        1,
-        "the replica noticed it and had the trades compared"
-    );
+    assert_eq!(lab.errors(WEST, "recompute"), 1, "the replica had the trades compared");
     lab.assert_matches_venue(BTC).await;
     assert_eq!(lab.check(WEST, &warm(), Check::Recompute), CheckResult::Pass);
     let [conflict] = &lab.site(EU).shared.coverage.conflicts()[..] else { panic!("one conflict") };
@@ -231,11 +199,8 @@ async fn conflict_policy_applies_when_venue_history_is_down() {
         ("manual_review", Decider::ManualReview, true),
     ] {
         let (lab, file) = (TestWorkers::new(), tempfile::NamedTempFile::new().unwrap());
-        std::fs::write(
-            &file,
-            format!("cold: {{ streaming: {{ replication: {{ conflict_resolution: {rule} }} }} }}"),
-        )
-        .unwrap();
+        let replication = format!("replication: {{ conflict_resolution: {rule} }}");
+        std::fs::write(&file, format!("cold: {{ streaming: {{ {replication} }} }}")).unwrap();
         lab.state().yaml = format!("data_sources: {}", file.path().display());
         lab.state().is_history_down = true;
         with_a_wrong_trade(&lab).await;
@@ -271,23 +236,12 @@ async fn reopened_ledger_keeps_lost_ids_and_never_exceeds_its_log() {
     lab.run(10, &[BTC]).await;
     let east = lab.site(EAST);
     east.shared.hot.ledger().mark_lost(&source(BTC), &IdSet::span(50, 60));
-    let unsaved = Ledger::open(&east.disk, &east.shared.log).unwrap();
-    assert!(
-        unsaved.received(&source(BTC)).is_empty(),
-        "a saved ledger is not extended from the log"
-    );
+    let (btc, reopened) = (source(BTC), || Ledger::open(&east.disk, &east.shared.log).unwrap());
+    assert!(reopened().received(&btc).is_empty(), "a saved ledger is not extended from the log");
     east.disk.remove("coverage.json".as_ref()).unwrap();
-    let derived = Ledger::open(&east.disk, &east.shared.log).unwrap();
-    assert_eq!(
-        derived.received(&source(BTC)),
-        IdSet::span(101, 110),
-        "without a file, from the log"
-    );
+    assert_eq!(reopened().received(&btc), IdSet::span(101, 110), "without a file, from the log");
     east.shared.hot.ledger().save(&east.disk).unwrap();
-    assert_eq!(
-        Ledger::open(&east.disk, &east.shared.log).unwrap().lost(&source(BTC)),
-        IdSet::span(50, 60)
-    );
+    assert_eq!(reopened().lost(&btc), IdSet::span(50, 60));
     let empty_log = TestWorkers::new().open(EAST, BTC).shared.log;
     assert!(Ledger::open(&east.disk, &empty_log).unwrap().received(&source(BTC)).is_empty());
 }

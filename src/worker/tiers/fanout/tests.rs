@@ -33,11 +33,11 @@ impl Connector for FakeBroker {
         "nats"
     }
 
-    async fn connect(&self) -> Result<Arc<dyn Broker>, String> {
+    async fn connect(&self) -> Result<Arc<dyn Broker>, BrokerError> {
         let mut state = self.0.lock().unwrap();
         state.connections += 1;
         if state.is_down {
-            return Err("connection refused".to_owned());
+            return Err(BrokerError::client("connection refused"));
         }
         Ok(Arc::new(FakeClient { broker: self.clone(), number: state.connections }))
     }
@@ -45,12 +45,12 @@ impl Connector for FakeBroker {
 
 #[async_trait]
 impl Broker for FakeClient {
-    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), String> {
+    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), BrokerError> {
         let delay = self.broker.0.lock().unwrap().publish_delay;
         sleep(delay).await;
         let mut state = self.broker.0.lock().unwrap();
         if self.number <= state.broken_clients {
-            return Err("fatal error".to_owned());
+            return Err(BrokerError::client("fatal error"));
         }
         let id = |message: &BrokerMessage| {
             message.id.rsplit(':').next().unwrap().parse::<u64>().unwrap()
@@ -95,13 +95,11 @@ impl Fixture {
         };
         let (clock, disk) = (Arc::new(ManualClock::new(WallTime(0))), Arc::new(SimDisk::new()));
         let settings = EventLogSettings::new("queue", Owner([1; 16]));
+        let origin = FakeOrigin { region: "eu-west-1".into(), residency: residency.into() };
         let fixture = Self {
             log: EventLog::open(clock, disk, settings, Arc::new(driver)).unwrap(),
             broker: FakeBroker::default(),
-            origin: Arc::new(FakeOrigin {
-                region: "eu-west-1".into(),
-                residency: residency.into(),
-            }),
+            origin: Arc::new(origin),
             metrics: Metrics::new(),
         };
         let (broker, origin) = (fixture.broker.clone(), fixture.origin.clone());

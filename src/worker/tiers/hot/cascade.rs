@@ -6,8 +6,8 @@
 use super::HotTier;
 use super::quotes::SourcedQuote;
 use crate::ingest::model::{Source, Symbol, VenueId};
+use crate::lock;
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 /// Unverified times are compared in steps of this size, so that similar ones tie.
@@ -29,34 +29,32 @@ impl HotTier {
     pub fn ranked_quotes(&self, sources: Vec<Source>) -> Vec<(Source, Option<SourcedQuote>)> {
         let mut all: Vec<_> =
             sources.into_iter().map(|source| (self.quote_with_status(&source), source)).collect();
-        let mut preferred = self.preferred_venues.lock().unwrap_or_else(PoisonError::into_inner);
-        all.sort_by_cached_key(|(offer, source)| {
-            let doubted = offer.as_ref().map_or(Duration::MAX, |offer| offer.unverified_for);
-            let delay = offer.as_ref().and_then(|offer| offer.delay).unwrap_or_default();
+        let mut preferred = lock(&self.preferred_venues);
+        all.sort_by_cached_key(|(quote, source)| {
+            let unverified = quote.as_ref().map_or(Duration::MAX, |quote| quote.unverified_for);
+            let delay = quote.as_ref().and_then(|quote| quote.delay).unwrap_or_default();
             let symbol = self.parts.symbol_map.configured(source);
             let was_preferred = preferred.get(symbol) == Some(&source.venue);
             let delay = if was_preferred { delay.saturating_sub(DELAY_STEP / 2) } else { delay };
             (
                 symbol.clone(),
-                offer.is_none(),
-                offer.as_ref().is_none_or(|offer| offer.stale.is_some()),
-                offer.as_ref().is_none_or(|offer| offer.is_idle),
-                doubted.as_millis() / UNVERIFIED_STEP.as_millis(),
+                quote.is_none(),
+                quote.as_ref().is_none_or(|quote| quote.stale.is_some()),
+                quote.as_ref().is_none_or(|quote| quote.is_idle),
+                unverified.as_millis() / UNVERIFIED_STEP.as_millis(),
                 delay.as_millis() / DELAY_STEP.as_millis(),
                 !was_preferred,
                 VENUE_PRIORITY.iter().position(|venue| *venue == source.venue),
             )
         });
-        let symbol = |source| self.parts.symbol_map.configured(source);
-        for of_symbol in all.chunk_by(|(_, a), (_, b)| {
-            self.parts.symbol_map.configured(a) == self.parts.symbol_map.configured(b)
-        }) {
+        let map = &self.parts.symbol_map;
+        for of_symbol in all.chunk_by(|(_, a), (_, b)| map.configured(a) == map.configured(b)) {
             // A single source was requested by name, which says nothing about the preferred venue.
             if let [(_, first), _, ..] = of_symbol {
-                preferred.insert(symbol(first).clone(), first.venue);
+                preferred.insert(map.configured(first).clone(), first.venue);
             }
         }
-        all.into_iter().map(|(offer, source)| (source, offer)).collect()
+        all.into_iter().map(|(quote, source)| (source, quote)).collect()
     }
 
     /// Returns how far this host's clock is ahead of the cluster's time. If it differs from every one of several venues

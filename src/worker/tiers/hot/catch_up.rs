@@ -3,9 +3,9 @@
 use super::HotTier;
 use super::recent::ReceivedTrade;
 use crate::ingest::feed::{FeedEvent, Via};
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source, Trade};
+use crate::run_blocking;
 use crate::storage::event_log::{EventLog, EventLogError};
 use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
@@ -70,9 +70,8 @@ impl HotTier {
         let first = |(source, ids): (&Source, &IdSet)| Some((source.clone(), ids.first()?));
         let lacking: Vec<_> = wanted.iter().filter_map(first).collect();
         let Some(start) = self.catch_up_cursor(&lacking) else { return Some((Vec::new(), None)) };
-        let (trades, rest) = self
-            .read_at_cursor(CatchUpCursor { at: start.at.max(from.unwrap_or_default()), ..start })
-            .await?;
+        let cursor = CatchUpCursor { at: start.at.max(from.unwrap_or_default()), ..start };
+        let (trades, rest) = self.read_at_cursor(cursor).await?;
         Some((trades, rest.map(|rest| rest.at)))
     }
 
@@ -87,10 +86,8 @@ impl HotTier {
 
     /// Returns the ids that the feed knows to be missing and fetches by itself.
     pub(crate) fn gaps_of_feed(&self, source: &Source) -> IdSet {
-        let resume = self
-            .log
-            .as_ref()
-            .and_then(|log| log.resume_points(source.venue).remove(&source.symbol));
+        let points = self.log.as_ref().map(|log| log.resume_points(source.venue));
+        let resume = points.and_then(|mut points| points.remove(&source.symbol));
         resume.into_iter().flat_map(|resume| resume.missing).map(|missing| missing.ids).collect()
     }
 
@@ -99,19 +96,12 @@ impl HotTier {
         read: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
     ) -> Option<T> {
         let log = self.log.clone()?;
-        let (done, found) = tokio::sync::oneshot::channel();
-        let work = Box::new(move || drop(done.send(read(&log))));
-        self.parts.platform.spawn.blocking(work).await;
-        match found.await.ok()? {
-            Ok(found) => Some(found),
-            Err(error) => {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "cannot read trades from the event log"
-                );
-                None
-            }
-        }
+        let found = run_blocking(&*self.parts.platform.spawn, move || read(&log)).await?;
+        let warn = |error: &EventLogError| {
+            let error = error as &dyn std::error::Error;
+            tracing::warn!(error, "cannot read trades from the event log");
+        };
+        found.inspect_err(warn).ok()
     }
 }
 

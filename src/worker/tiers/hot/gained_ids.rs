@@ -25,7 +25,7 @@ impl LastIds {
     }
 
     pub fn encode(&mut self, gains: GainedIds) -> IdDeltas {
-        let (mut steps, mut next_index) = (IdDeltas::new(), 0);
+        let (mut deltas, mut next_index) = (IdDeltas::new(), 0);
         for (index, ranges) in gains {
             let Some(end) = self.0.get_mut(usize::from(index)) else { continue };
             let header = 4 * (u64::from(index) - next_index);
@@ -34,24 +34,24 @@ impl LastIds {
                 && end.checked_add(1) == Some(*first)
                 && last - first < CODE_RANGES
             {
-                steps.push(header + last - first);
+                deltas.push(header + last - first);
                 *end = *last;
                 continue;
             }
-            steps.extend([header + CODE_RANGES, ranges.len() as u64]);
+            deltas.extend([header + CODE_RANGES, ranges.len() as u64]);
             for IdRange { first, last } in ranges {
                 let step = first.wrapping_sub(end.wrapping_add(1)).cast_signed();
-                steps.extend([zigzag(step), last - first]);
+                deltas.extend([zigzag(step), last - first]);
                 *end = last;
             }
         }
-        steps
+        deltas
     }
 
     /// Decodes an announcement, stopping at the first malformed entry.
-    pub fn decode(&mut self, steps: IdDeltas) -> GainedIds {
-        let (mut gains, mut steps, mut next_index) = (GainedIds::new(), steps.into_iter(), 0u64);
-        let mut next = |index: u64, steps: &mut std::vec::IntoIter<u64>, code: u64| {
+    pub fn decode(&mut self, deltas: IdDeltas) -> GainedIds {
+        let (mut gains, mut deltas, mut next_index) = (GainedIds::new(), deltas.into_iter(), 0u64);
+        let mut next = |index: u64, deltas: &mut std::vec::IntoIter<u64>, code: u64| {
             let end = self.0.get_mut(usize::try_from(index).ok()?)?;
             let mut range = |step: u64, more: u64| {
                 let first = end.wrapping_add(1).wrapping_add(step);
@@ -61,14 +61,14 @@ impl LastIds {
             if code < CODE_RANGES {
                 return Some(vec![range(0, code)?]);
             }
-            let count = steps.next()?;
+            let count = deltas.next()?;
             let ranges = (0..count)
-                .map_while(|_| range(unzigzag(steps.next()?).cast_unsigned(), steps.next()?));
+                .map_while(|_| range(unzigzag(deltas.next()?).cast_unsigned(), deltas.next()?));
             Some(ranges.collect())
         };
-        while let Some(header) = steps.next() {
+        while let Some(header) = deltas.next() {
             let index = next_index.saturating_add(header / 4);
-            let Some(ranges) = next(index, &mut steps, header % 4) else { break };
+            let Some(ranges) = next(index, &mut deltas, header % 4) else { break };
             gains.push((index as u16, ranges));
             next_index = index + 1;
         }
@@ -88,9 +88,9 @@ fn unzigzag(number: u64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ingest::test_util::source;
     use crate::storage::codec::encode;
     use crate::tiers::hot::message::{LinkMessage, SourceState};
-    use crate::tiers::hot::tests::source;
     use proptest::prelude::*;
 
     fn codec_pair(lasts: &[u64]) -> [LastIds; 2] {
@@ -106,30 +106,30 @@ mod tests {
     fn consecutive_ids_take_one_byte_per_source() {
         let [mut here, _] = codec_pair(&[70_000_000; 200]);
         let next = IdRange { first: 70_000_001, last: 70_000_003 };
-        let steps = here.encode((0..200).map(|index| (index, vec![next])).collect());
-        let bytes = encode(&LinkMessage::Have(steps)).len();
+        let deltas = here.encode((0..200).map(|index| (index, vec![next])).collect());
+        let bytes = encode(&LinkMessage::Have(deltas)).len();
         assert!(bytes <= 200 + 4, "{bytes}");
     }
 
     proptest! {
         #[test]
         fn sender_and_receiver_agree_on_the_ids(
-            told in prop::collection::vec((0u16..3, any::<u64>(), 0u64..9), 0..20),
+            announced in prop::collection::vec((0u16..3, any::<u64>(), 0u64..9), 0..20),
         ) {
             let [mut here, mut there] = codec_pair(&[5, u64::MAX, 0]);
-            for (place, first, more) in told {
+            for (index, first, more) in announced {
                 let range = IdRange { first, last: first.saturating_add(more) };
-                let gains = vec![(place, vec![range, range])];
-                let steps = here.encode(gains.clone());
-                prop_assert_eq!(there.decode(steps), gains);
+                let gains = vec![(index, vec![range, range])];
+                let deltas = here.encode(gains.clone());
+                prop_assert_eq!(there.decode(deltas), gains);
             }
         }
 
         #[test]
-        fn arbitrary_deltas_never_panic(steps in prop::collection::vec(any::<u64>(), 0..9)) {
+        fn arbitrary_deltas_never_panic(deltas in prop::collection::vec(any::<u64>(), 0..9)) {
             let [mut ends, _] = codec_pair(&[5, 6, 7]);
-            for (place, ranges) in ends.decode(steps) {
-                prop_assert!(place < 3 && ranges.iter().all(|range| range.first <= range.last));
+            for (index, ranges) in ends.decode(deltas) {
+                prop_assert!(index < 3 && ranges.iter().all(|range| range.first <= range.last));
             }
         }
     }

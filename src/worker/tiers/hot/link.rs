@@ -9,13 +9,14 @@ use super::recent::RecentTrades;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::region_updates::Update;
+use crate::lock;
 use crate::storage::codec;
 use bytes::Bytes;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::Duplex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -65,6 +66,7 @@ async fn receive_updates(
             }
             Ok(LinkMessage::Quotes(quotes)) => hot.record_peer_quotes(region, quotes),
             Err(error) => {
+                let error = error.to_string();
                 tracing::warn!(%region, error, "cannot decode a peer's message about trades");
                 return;
             }
@@ -181,26 +183,21 @@ impl Announced {
             return None;
         }
         let sources = &self.state.as_ref()?.sources;
-        let places: BTreeMap<&Source, u16> =
+        let indexes: BTreeMap<&Source, u16> =
             sources.iter().map(|held| &held.source).zip(0..).collect();
         let mut gained: BTreeMap<u16, IdSet> = BTreeMap::new();
         for offset in self.next..recent.end() {
             let Some(received) = recent.get(offset) else { continue };
-            if let Some(place) = places.get(&received.trade.source) {
-                gained.entry(*place).or_default().insert(received.trade.id);
+            if let Some(index) = indexes.get(&received.trade.source) {
+                gained.entry(*index).or_default().insert(received.trade.id);
             }
         }
         (self.next, self.at) = (recent.end(), now);
-        let ids_to_announce: Vec<_> =
-            gained.into_iter().map(|(place, ids)| (place, ids.ranges().collect())).collect();
-        (!ids_to_announce.is_empty()).then(|| self.last_ids.encode(ids_to_announce))
+        let gained = Vec::from_iter(gained.into_iter().map(|(index, ids)| (index, ids.into())));
+        (!gained.is_empty()).then(|| self.last_ids.encode(gained))
     }
 
     fn next_due(&self, recent: &RecentTrades) -> Option<BootTime> {
         (self.state.is_some() && self.next < recent.end()).then(|| self.at + ANNOUNCE_EVERY)
     }
-}
-
-fn lock(peer: &Mutex<PeerProgress>) -> MutexGuard<'_, PeerProgress> {
-    peer.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -45,6 +45,11 @@ pub fn venue_stream_kind(venue: VenueId) -> u8 {
     VENUE_STREAM_BASE + venue.code()
 }
 
+/// Returns all stream kinds that the hot tier serves.
+pub fn stream_kinds() -> impl Iterator<Item = u8> {
+    VenueId::ALL.map(venue_stream_kind).into_iter().chain([COMPARE])
+}
+
 /// Returns the venue of a stream kind.
 pub fn venue_of(stream: u8) -> Option<VenueId> {
     stream.checked_sub(VENUE_STREAM_BASE).and_then(VenueId::from_code)

@@ -9,21 +9,15 @@ use std::collections::BTreeSet;
 
 impl HotTier {
     /// Returns whether a scope ingests a source.
-    pub fn is_part_of(
-        &self,
-        source: &Source,
-        scope: &cryptorun_core::model::scope::ScopeId,
-    ) -> bool {
-        self.parts.scopes.iter().any(|(id, sources)| id == scope && sources.contains(source))
+    pub fn is_part_of(&self, source: &Source, scope: &ScopeId) -> bool {
+        self.parts.scopes.get(scope).is_some_and(|sources| sources.contains(source))
     }
 
     /// Checks that residency allows a source's trades in region `to`. One scope that has the source and allows it is
     /// enough.
     pub fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied> {
         let mut result = Ok(());
-        for (scope, _) in
-            self.parts.scopes.iter().filter(|(_, scope_sources)| scope_sources.contains(source))
-        {
+        for scope in self.parts.scopes.keys().filter(|scope| self.is_part_of(source, scope)) {
             match self.parts.access.check_residency(scope, to) {
                 Ok(()) => return Ok(()),
                 // Keep the "no directive yet" error: that scope may still allow the source.
@@ -51,10 +45,8 @@ impl HotTier {
 
     /// Returns the region that a source must stay in, if every scope that has it is resident.
     pub fn home_of(&self, source: &Source) -> Option<RegionName> {
-        let scopes =
-            self.parts.scopes.iter().filter(|(_, scope_sources)| scope_sources.contains(source));
-        let homes: Option<Vec<_>> =
-            scopes.map(|(scope, _)| self.parts.access.residency(scope)).collect();
+        let scopes = self.parts.scopes.keys().filter(|scope| self.is_part_of(source, scope));
+        let homes: Option<Vec<_>> = scopes.map(|it| self.parts.access.residency(it)).collect();
         homes?.pop()
     }
 

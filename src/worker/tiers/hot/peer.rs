@@ -32,8 +32,7 @@ impl PeerProgress {
     /// trade that the peer lacks.
     pub fn reset(&mut self, state: LinkState, recent: &RecentTrades) -> Vec<(Source, u64)> {
         let has = state.sources.iter().map(|held| {
-            let mut ids = IdSet::new();
-            held.ids.iter().for_each(|ids_held| ids.insert_range(*ids_held));
+            let mut ids: IdSet = held.ids.iter().copied().collect();
             if ids.is_empty() {
                 let last = recent.held(&held.source).last().map_or(0, |range| range.last);
                 ids.insert_range(IdRange { first: 0, last });
@@ -93,14 +92,11 @@ impl PeerProgress {
         self.next = recent.end();
         let mut due = Vec::new();
         while let Some((_, offset)) = self.pending_pushes.pop_front_if(|(at, _)| *at <= now) {
-            let Some(received) = recent.get(offset).filter(|received| self.lacks(&received.trade))
-            else {
-                continue;
-            };
-            if let Some(ids) = self.has.get_mut(&received.trade.source) {
-                ids.insert(received.trade.id); // The stream either delivers the trade or closes.
+            let Some(trade) = recent.get(offset).map(|received| &received.trade) else { continue };
+            // Mark the trade as sent: the stream either delivers it or closes.
+            if self.has.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id)) {
+                due.push(trade.clone());
             }
-            due.push(received.trade.clone());
         }
         due
     }

@@ -20,9 +20,8 @@ impl HotTier {
 
     /// Returns the age at which the event log's proof of one of a venue's pairs is overdue.
     pub fn overdue_after(&self, venue: VenueId) -> Millis {
-        quality::overdue_after(
-            self.parts.feeds.get(&venue).map_or(0, |feed| feed.report.borrow().symbols.len()),
-        )
+        let feed = self.parts.feeds.get(&venue);
+        quality::overdue_after(feed.map_or(0, |feed| feed.report.borrow().symbols.len()))
     }
 
     /// Returns whether a source in the event log should have been proven beyond `proven_to` by now.

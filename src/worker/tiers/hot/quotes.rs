@@ -7,12 +7,12 @@ use super::HotTier;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
 use crate::ingest::model::{Quote, Source, VenueId};
 use crate::ingest::stream::UNVERIFIED_WINDOW;
+use crate::lock;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::pending;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -40,26 +40,17 @@ pub struct SourcedQuote {
     pub delay: Option<Duration>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StaleReason {
     /// There is no verified book now, so the quote is the last verified one.
+    #[error("no verified book now; these were the last prices")]
     Unverified,
     /// Like `Unverified`, with a known reason: the venue is in maintenance, or the pair is suspended.
+    #[error("{0}; these were the last prices")]
     Unavailable(String),
     /// The local clock is off by this much, so the quote's age is unknown.
+    #[error("this region's clock is {} s off: see its worker", .0.as_secs())]
     Clock(Duration),
-}
-
-impl fmt::Display for StaleReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unverified => f.write_str("no verified book now; these were the last prices"),
-            Self::Unavailable(reason) => write!(f, "{reason}; these were the last prices"),
-            Self::Clock(off) => {
-                write!(f, "this region's clock is {} s off: see its worker", off.as_secs())
-            }
-        }
-    }
 }
 
 /// By source, the last quote from another region, with its arrival time and sender.
@@ -71,7 +62,7 @@ impl HotTier {
         let own = self.feed_report(source).and_then(|report| quoted(&report, source));
         let own = own.map(|quote| (quote, Via::Feed));
         let served_by = self.serving_region();
-        let reported = self.peer_quotes();
+        let reported = lock(&self.peer_quotes);
         let reported = reported.get(source).filter(|(at, region, _)| {
             let counts = own.is_none() || served_by.as_ref() == Some(region);
             counts && self.now() - *at < PEER_QUOTE_TTL
@@ -88,17 +79,9 @@ impl HotTier {
         let delay = delay.map(|delay_us| micros(delay_us.saturating_sub(error_us)));
         let Some((quote, via)) = self.quote(source) else {
             let quote = reported?.1.last_quote?;
-            let stale = Some(
-                self.unavailable(source).map_or(StaleReason::Unverified, StaleReason::Unavailable),
-            );
-            return Some(SourcedQuote {
-                quote,
-                via: Via::Feed,
-                stale,
-                is_idle: true,
-                unverified_for,
-                delay,
-            });
+            let reason = self.unavailable(source).map(StaleReason::Unavailable);
+            let (stale, via) = (reason.or(Some(StaleReason::Unverified)), Via::Feed);
+            return Some(SourcedQuote { quote, via, stale, is_idle: true, unverified_for, delay });
         };
         let now_us = self.parts.platform.clock.wall().0.saturating_mul(1_000);
         let age =
@@ -135,7 +118,7 @@ impl HotTier {
         let (now, sources) = (self.now(), &self.sources);
         let followed = quotes.into_iter().filter(|(source, _)| sources.contains(source));
         let reported = followed.map(|(source, quote)| (source, (now, region.clone(), quote)));
-        self.peer_quotes().extend(reported);
+        lock(&self.peer_quotes).extend(reported);
         self.end.send_modify(|_| {}); // Wake subscribers, because quotes have changed.
     }
 
@@ -143,10 +126,6 @@ impl HotTier {
     pub fn changes(&self, venue: VenueId) -> HotChanges {
         let report = self.parts.feeds.get(&venue).map(|feed| feed.report.clone());
         HotChanges { trades: self.end.subscribe(), report }
-    }
-
-    fn peer_quotes(&self) -> MutexGuard<'_, PeerQuotes> {
-        self.peer_quotes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -43,8 +43,7 @@ impl RecentTrades {
     /// Creates an empty buffer that treats all ids in the event log's resume points as evicted.
     pub fn new(resume: BTreeMap<Source, ResumePoint>) -> Self {
         let stream = |(source, resume): (Source, ResumePoint)| {
-            let mut ids = IdSet::new();
-            ids.insert_range(IdRange { first: 0, last: resume.last.id });
+            let mut ids = IdSet::span(0, resume.last.id);
             resume.missing.iter().for_each(|missing| ids.remove_range(missing.ids));
             (source, Stream { evicted: ids.clone(), ids, ..Stream::default() })
         };
@@ -62,11 +61,8 @@ impl RecentTrades {
                     None => {
                         stream.ids.insert(trade.id);
                         stream.evicted.remove(trade.id);
-                        self.push(ReceivedTrade {
-                            trade: trade.clone(),
-                            via: via.clone(),
-                            at: now,
-                        });
+                        let (trade, via) = (trade.clone(), via.clone());
+                        self.push(ReceivedTrade { trade, via, at: now });
                     }
                 }
             }
@@ -145,10 +141,8 @@ impl RecentTrades {
     pub fn first_offset_not_in(&self, source: &Source, ids: &IdSet) -> Option<u64> {
         let stream = self.streams.get(source)?;
         let beyond = stream.ids.ranges().flat_map(|held| ids.missing_in(held));
-        beyond
-            .flat_map(|lacks| stream.offsets.range(lacks.first..=lacks.last))
-            .map(|(_, at)| *at)
-            .min()
+        let buffered = beyond.flat_map(|lacks| stream.offsets.range(lacks.first..=lacks.last));
+        buffered.map(|(_, offset)| *offset).min()
     }
 
     /// Returns a source's evicted ids above `after`, if any.

@@ -11,6 +11,7 @@ mod tests;
 
 use super::{HotTier, POLL_INTERVAL};
 use crate::ingest::model::{IdRange, Source, Trade};
+use crate::lock;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
@@ -18,7 +19,7 @@ use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::Duplex;
 use session::{CompareError, CompareSession};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -83,7 +84,7 @@ impl ComparisonRun {
 impl HotTier {
     /// Returns the running or most recent comparison run.
     pub fn comparison(&self) -> ComparisonRun {
-        self.last_run().clone()
+        lock(&self.comparisons.last).clone()
     }
 
     /// Starts comparing with every other region, unless a run is in progress.
@@ -104,7 +105,8 @@ impl HotTier {
             let before = due.iter().filter(|(region, _)| *region < self.parts.region).count();
             let wait = every + every / STAGGER_DIVISOR * u32::try_from(before).unwrap_or_default();
             due.retain(|(region, _)| {
-                let last = self.last_compared().get(region).copied().unwrap_or(began);
+                let last =
+                    lock(&self.comparisons.last_compared).get(region).copied().unwrap_or(began);
                 self.now() - last >= wait
             });
             if !due.is_empty() && self.begin_run() {
@@ -119,16 +121,12 @@ impl HotTier {
     /// Serves a comparison that another region started.
     pub(super) async fn accept_comparison(&self, region: &RegionName, duplex: Duplex) {
         let progress = watch::Sender::new(CompareProgress::default());
-        match CompareSession::new(self, region, duplex, &progress).run(false).await {
-            Ok(()) => self.mark_compared(region),
-            Err(error) => {
-                tracing::warn!(%region, error = &error as &dyn std::error::Error, "trade comparison failed");
-            }
-        }
+        let result = CompareSession::new(self, region, duplex, &progress).run(false).await;
+        self.record_result(region, &result);
     }
 
     fn begin_run(&self) -> bool {
-        let mut run = self.last_run();
+        let mut run = lock(&self.comparisons.last);
         let begins = !run.is_running();
         if begins {
             let began = Some(self.parts.platform.clock.wall());
@@ -149,7 +147,7 @@ impl HotTier {
             self.compare(&region, number).await;
         }
         let summary = {
-            let mut run = self.last_run();
+            let mut run = lock(&self.comparisons.last);
             run.ended = Some(self.parts.platform.clock.wall());
             run.summary()
         };
@@ -165,20 +163,16 @@ impl HotTier {
         let progress = watch::Sender::new(CompareProgress::default());
         let comparison =
             Comparison { region: region.clone(), progress: progress.subscribe(), failed: None };
-        self.last_run().comparisons.push(comparison);
+        lock(&self.comparisons.last).comparisons.push(comparison);
         let compared = async {
             let stream = self.parts.regions.peers.stream(number, super::message::COMPARE).await;
             let duplex = stream.map_err(|_| CompareError::Unreachable)?;
             CompareSession::new(self, region, duplex, &progress).run(true).await
         };
-        match compared.await {
-            Ok(()) => self.mark_compared(region),
-            Err(error) => {
-                tracing::warn!(%region, error = &error as &dyn std::error::Error, "trade comparison failed");
-                if let Some(this) = self.last_run().comparisons.last_mut() {
-                    this.failed = Some(error.to_string());
-                }
-            }
+        let result = compared.await;
+        self.record_result(region, &result);
+        if let Some(this) = lock(&self.comparisons.last).comparisons.last_mut() {
+            this.failed = result.err().map(|error| error.to_string());
         }
         progress.borrow().received
     }
@@ -214,16 +208,12 @@ impl HotTier {
         tokio::time::timeout(within, grown.wait_for(is_here)).await.is_ok()
     }
 
-    fn mark_compared(&self, region: &RegionName) {
-        let now = self.now();
-        self.last_compared().insert(region.clone(), now);
-    }
-
-    fn last_run(&self) -> MutexGuard<'_, ComparisonRun> {
-        self.comparisons.last.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn last_compared(&self) -> MutexGuard<'_, BTreeMap<RegionName, BootTime>> {
-        self.comparisons.last_compared.lock().unwrap_or_else(PoisonError::into_inner)
+    fn record_result(&self, region: &RegionName, result: &Result<(), CompareError>) {
+        if let Err(error) = result {
+            let error = error as &dyn std::error::Error;
+            tracing::warn!(%region, error, "trade comparison failed");
+        } else {
+            lock(&self.comparisons.last_compared).insert(region.clone(), self.now());
+        }
     }
 }

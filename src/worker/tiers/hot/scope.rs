@@ -7,7 +7,7 @@ use crate::scope::tier::{PendingWrite, TierError, TierWriter};
 use crate::storage::fenced_log::record::{RecordError, decode_header};
 use crate::storage::fenced_log::sqlite::{SharedStore, TierTables};
 use crate::storage::fenced_log::store::RowPage;
-use crate::tiers::context::{AssembledScope, TierContext, scope_job};
+use crate::tiers::context::{AssembledScope, TierContext};
 use crate::tiers::handle::ScopeData;
 use async_trait::async_trait;
 use cryptorun_core::types::time::WallTime;
@@ -22,7 +22,7 @@ pub struct NoRows;
 pub type HotScopeStore = SharedStore<NoRows>;
 
 /// Validates a hot scope's record, which must have no rows.
-pub fn check(record: &[u8]) -> Result<(), RecordError> {
+pub fn validate_record(record: &[u8]) -> Result<(), RecordError> {
     match decode_header(record)?.rows {
         0 => Ok(()),
         _ => Err(RecordError::Malformed { field: "rows" }),
@@ -39,7 +39,7 @@ impl TierTables for NoRows {
     const INSTALL_STAGED: &'static str = "";
 
     fn decode_rows(record: &[u8]) -> Result<Vec<()>, RecordError> {
-        check(record).map(|()| Vec::new())
+        validate_record(record).map(|()| Vec::new())
     }
 
     fn decode_row(_: &[u8]) -> Result<(), RecordError> {
@@ -90,15 +90,6 @@ impl TierWriter for ServedFeed {
 
 pub(crate) fn assemble(context: &TierContext<'_>) -> AssembledScope {
     let reports = context.hot.parts.feeds.values().map(|feed| feed.report.clone());
-    let scope = scope_job(
-        context.scope_parts(context.settings.seal_every, None),
-        ServedFeed(reports.collect()),
-    );
-    AssembledScope {
-        scope,
-        rows: ScopeData::None,
-        validator: None,
-        coverage: None,
-        jobs: Vec::new(),
-    }
+    let scope = context.scope_job(ServedFeed(reports.collect()), context.settings.seal_every, None);
+    AssembledScope { scope, rows: ScopeData::None, validator: None, coverage: None, jobs: vec![] }
 }

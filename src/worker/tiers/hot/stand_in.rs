@@ -44,10 +44,8 @@ impl StandIn {
             if sources != self.hot.stand_in_sources() {
                 std::mem::replace(&mut connections, stop.child_token()).cancel();
                 tracing::info!(symbols = sources.len(), "standby subscriptions changed");
-                let feeds = self
-                    .settings
-                    .iter()
-                    .filter_map(|it| self.subscribe(it, &sources, &connections));
+                let venues = self.settings.iter();
+                let feeds = venues.filter_map(|it| self.subscribe(it, &sources, &connections));
                 *lock(&self.hot.stand_in) =
                     StandInFeeds { feeds: feeds.collect(), sources: sources.clone() };
             }
@@ -64,10 +62,8 @@ impl StandIn {
         sources().next()?;
         let resume = |source: &Source| {
             let (id, at_us) = self.hot.ledger.last_trade(source)?;
-            Some((
-                source.symbol.clone(),
-                ResumePoint { last: TradeMark { id, at_us }, missing: Vec::new() },
-            ))
+            let point = ResumePoint { last: TradeMark { id, at_us }, missing: Vec::new() };
+            Some((source.symbol.clone(), point))
         };
         let resume: ResumePoints = sources().filter_map(resume).collect();
         let symbols = sources().map(|source| source.symbol.clone()).collect();
@@ -79,6 +75,7 @@ impl StandIn {
                 Some((own.venue, opened.feed))
             }
             Err(why) => {
+                let why = why.to_string();
                 tracing::error!(venue = %own.venue, why, "cannot open a standby connection");
                 None
             }
@@ -116,10 +113,8 @@ impl HotTier {
             replaced.iter().flat_map(|it| self.ledger.followed_in(it)).collect();
         sources.retain(|source| !self.sources.contains(source));
         for (region, _) in self.partners() {
-            if !sources.is_empty()
-                && !replaced.contains(&region)
-                && self.parts.regions.is_up(&region)
-            {
+            let is_up = || self.parts.regions.is_up(&region);
+            if !sources.is_empty() && !replaced.contains(&region) && is_up() {
                 sources = &sources - &self.ledger.followed_in(&region);
             }
         }

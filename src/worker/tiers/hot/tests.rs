@@ -3,7 +3,8 @@
 use super::*;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
 use crate::ingest::history::VenueHistories;
-use crate::ingest::model::{Level, Quote, Side, Symbol, Trade, VenueId};
+use crate::ingest::model::{Level, Quote, Side, Trade, VenueId};
+use crate::ingest::test_util::source;
 use crate::replication::access::tests::{directive, session};
 use crate::replication::peers::tests::peer;
 use crate::storage::event_log::{EventLogSettings, MakeDriver};
@@ -24,8 +25,13 @@ pub(super) fn scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
-pub(super) fn source() -> Source {
-    Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse::<Symbol>().unwrap() }
+fn new_clock() -> Arc<TokioClock> {
+    Arc::new(TokioClock::new(WallTime(1_700_000_000_000)))
+}
+
+fn quote(bid: i64) -> Quote {
+    let level = |price| Level { price, qty: 5 };
+    Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
 }
 
 pub(super) fn trade(id: u64) -> Trade {
@@ -77,18 +83,8 @@ pub(super) fn hot_config(
     }
 }
 
-/// Creates a region without an event log. `home` is the scope's residency, if any.
-fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>) -> Site {
-    site_with(clock, region, home, None)
-}
-
-/// Like [`site`], but optionally opens an existing event log.
-fn site_with(
-    clock: &Arc<TokioClock>,
-    region: &str,
-    home: Option<&str>,
-    log: Option<&EventLog>,
-) -> Site {
+/// Creates a region, with an existing event log or none. `home` is the scope's residency, if any.
+fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>, log: Option<&EventLog>) -> Site {
     let feed = watch::Sender::new(Arc::new(FeedReport::default()));
     let (updates, mut updates_rx) = mpsc::channel::<RegionUpdate>(8);
     let own = Feed { report: feed.subscribe(), updates };
@@ -123,6 +119,18 @@ impl Site {
         self.feed.send_replace(Arc::new(FeedReport { phase, live: true, ..FeedReport::default() }));
     }
 
+    fn set_quote(&self, quote: Quote) {
+        let symbol = SymbolReport { quote: Some(quote), ..SymbolReport::default() };
+        let symbols = BTreeMap::from([(source().symbol, symbol)]);
+        let (venue, phase) = (Some(VenueId::Kraken), ConnectionPhase::Live);
+        self.feed.send_replace(Arc::new(FeedReport {
+            venue,
+            phase,
+            symbols,
+            ..Default::default()
+        }));
+    }
+
     fn receive_trade(&self, id: u64) {
         self.hot.on_stored(&[FeedEvent::Trade(trade(id), Via::Feed)]);
     }
@@ -136,15 +144,13 @@ fn join(a: &Site, b: &Site) {
     let (one, other) = Duplex::pair(64);
     for (here, there, end) in [(a, b, one), (b, a, other)] {
         let (hot, region) = (here.hot.clone(), there.hot.parts.region.clone());
-        tokio::spawn(async move {
-            hot.accept_stream(message::venue_stream_kind(VenueId::Kraken), &region, end).await
-        });
+        tokio::spawn(async move { link::run(&hot, VenueId::Kraken, &region, end).await });
     }
 }
 
 async fn three_regions(home: Option<&str>) -> [Site; 3] {
-    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
-    let sites = REGIONS.map(|region| site(&clock, region, home));
+    let clock = new_clock();
+    let sites = REGIONS.map(|region| site(&clock, region, home, None));
     tokio::time::sleep(Duration::from_secs(1)).await;
     for (at, site) in sites.iter().enumerate() {
         site.set_feed_live(true);
@@ -210,29 +216,12 @@ async fn region_without_a_feed_gets_trades_and_watermarks_immediately() {
 #[tokio::test(start_paused = true)]
 async fn region_without_a_book_serves_peer_quotes_until_they_expire() {
     let [eu, east, west] = three_regions(None).await;
-    let level = |price| Level { price, qty: 5 };
-    let quote = |bid| Quote {
-        bid: level(bid),
-        ask: level(bid + 1),
-        price_scale: 1,
-        qty_scale: 8,
-        at_us: 7,
-    };
-    let set_quote = |site: &Site, quote| {
-        let symbol = SymbolReport { quote: Some(quote), ..SymbolReport::default() };
-        site.feed.send_replace(Arc::new(FeedReport {
-            venue: Some(VenueId::Kraken),
-            phase: ConnectionPhase::Live,
-            symbols: BTreeMap::from([(source().symbol, symbol)]),
-            ..FeedReport::default()
-        }));
-    };
-    set_quote(&eu, quote(100));
-    set_quote(&east, quote(200));
+    eu.set_quote(quote(100));
+    east.set_quote(quote(200));
     west.set_feed_live(false);
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(east.hot.quote(&source()), Some((quote(200), Via::Feed)));
-    set_quote(&east, quote(300));
+    east.set_quote(quote(300));
     tokio::time::sleep(Duration::from_millis(10)).await;
     let from_east = Some((quote(300), Via::Region("us-east-1".into())));
     assert_eq!(west.hot.quote(&source()), from_east);
@@ -241,25 +230,15 @@ async fn region_without_a_book_serves_peer_quotes_until_they_expire() {
     assert_eq!(west.hot.quote(&source()), from_east, "the quote has not expired yet");
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_ne!(west.hot.quote(&source()), from_east);
-    set_quote(&west, quote(400));
+    west.set_quote(quote(400));
     assert_eq!(west.hot.quote(&source()), Some((quote(400), Via::Feed)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn quotes_come_from_the_hot_scopes_holder() {
     let [eu, east, west] = three_regions(None).await;
-    let quote = |bid| {
-        let level = |price| Level { price, qty: 5 };
-        Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
-    };
     for (site, bid) in [(&eu, 100), (&east, 200), (&west, 300)] {
-        let symbol = SymbolReport { quote: Some(quote(bid)), ..SymbolReport::default() };
-        site.feed.send_replace(Arc::new(FeedReport {
-            venue: Some(VenueId::Kraken),
-            phase: ConnectionPhase::Live,
-            symbols: BTreeMap::from([(source().symbol, symbol)]),
-            ..FeedReport::default()
-        }));
+        site.set_quote(quote(bid));
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(west.hot.quote(&source()), Some((quote(300), Via::Feed)));
@@ -279,7 +258,7 @@ async fn quotes_come_from_the_hot_scopes_holder() {
 
 #[tokio::test(start_paused = true)]
 async fn venues_rank_by_freshness_reliability_delay_and_priority() {
-    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
+    let clock = new_clock();
     let sources = VenueId::ALL.map(|venue| Source { venue, ..source() });
     let senders = VenueId::ALL.map(|_| watch::Sender::new(Arc::new(FeedReport::default())));
     let feed = |(venue, sender): (VenueId, &watch::Sender<_>)| {
@@ -326,22 +305,14 @@ async fn venues_rank_by_freshness_reliability_delay_and_priority() {
         best()[0]
     };
     assert_eq!(first_of(0, [120, 180, 190, 80]), ("okx", false));
-    assert_eq!(
-        first_of(0, [90, 180, 190, 140]),
-        ("okx", false),
-        "a small advantage does not change the preferred venue"
-    );
+    assert_eq!(first_of(0, [90, 180, 190, 140]), ("okx", false), "a small advantage is ignored");
     assert_eq!(first_of(0, [90, 180, 190, 160]), ("kraken", false));
     // One slow venue does not indicate a local clock error, but the same offset at all venues does.
     assert_eq!(first_of(0, [9_000, 190, 40, 40]), ("okx", false));
     assert_eq!(hot.clock_error_us(), 0);
     assert_eq!(first_of(8_000, [40, 40, 40, 40]), ("okx", false));
     assert_eq!(hot.clock_error_us(), 8_040_000);
-    assert_eq!(
-        first_of(-12_000, [40, 40, 40, 40]),
-        ("okx", true),
-        "a large clock error makes quotes stale"
-    );
+    assert_eq!(first_of(-12_000, [40, 40, 40, 40]), ("okx", true), "stale from the clock error");
 }
 
 #[tokio::test(start_paused = true)]
@@ -364,7 +335,7 @@ async fn resident_trades_are_not_replicated() {
 async fn log_of(count: u64) -> EventLog {
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 4096, ..usual };
-    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
+    let clock = new_clock();
     let driver: MakeDriver = Arc::new(|| WriterMode::Thread);
     let event_log = EventLog::open(clock, Arc::new(SimDisk::new()), settings, driver).unwrap();
     for id in 1..=count {
@@ -375,9 +346,9 @@ async fn log_of(count: u64) -> EventLog {
 
 #[tokio::test]
 async fn evicted_trades_are_read_from_the_event_log() {
-    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
+    let clock = new_clock();
     let (all, some) = (log_of(600).await, log_of(100).await);
-    let east = site_with(&clock, "us-east-1", None, Some(&all));
+    let east = site(&clock, "us-east-1", None, Some(&all));
     assert!(east.view().count < 200, "{} in memory", east.view().count);
     let ids = async |after, limit| {
         let view = east.hot.read_with_evicted(&source(), after, limit).await.unwrap();
@@ -389,7 +360,7 @@ async fn evicted_trades_are_read_from_the_event_log() {
     assert_eq!(ids(598, 5).await, [599, 600]);
 
     // A region that is far behind catches up from its peer's event log.
-    let west = site_with(&clock, "us-west-2", None, Some(&some));
+    let west = site(&clock, "us-west-2", None, Some(&some));
     for site in [&east, &west] {
         site.set_feed_live(true);
     }
@@ -410,11 +381,8 @@ fn messages_round_trip_and_malformed_ones_are_rejected() {
     use super::message::LinkMessage;
     use crate::storage::codec::{decode, encode};
     let ids = vec![IdRange { first: 0, last: 70_000_000 }];
-    let state = LinkState {
-        after_ms: 110,
-        first: true,
-        sources: vec![SourceState { source: source(), ids: ids.clone() }],
-    };
+    let sources = vec![SourceState { source: source(), ids }];
+    let state = LinkState { after_ms: 110, first: true, sources };
     for message in [
         LinkMessage::State(state),
         LinkMessage::Have(vec![0, 7, 5]),

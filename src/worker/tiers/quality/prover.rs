@@ -1,9 +1,7 @@
 //! Computes the proofs that a scope's holder writes into each record.
 
-use super::IdEvidence;
 use crate::ingest::feed::FeedEvent;
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::Source;
 use crate::ingest::sequence::TradeMark;
 use crate::storage::event_log::LoggedEvent;
@@ -68,7 +66,7 @@ impl Prover {
     ) -> Arc<Proofs> {
         let now = self.session.cluster_time();
         let prove = |source: &Source| {
-            let (evidence, held) = (self.evidence(source), held(source));
+            let (evidence, held) = (self.ledger.evidence(source), held(source));
             let before = self.proofs.get(source).unwrap_or_default();
             // A proof claims nothing before the scope starts recording a source, so a new source's age counts from now.
             let is_new = before == SourceProof::default() && evidence.live(&held).is_empty();
@@ -117,10 +115,6 @@ impl Prover {
 
     pub fn proofs(&self) -> Arc<Proofs> {
         Arc::clone(&self.proofs)
-    }
-
-    pub fn evidence(&self, source: &Source) -> IdEvidence {
-        self.ledger.evidence(source)
     }
 
     pub fn ledger(&self) -> &Arc<Ledger> {

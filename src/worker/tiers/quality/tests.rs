@@ -9,16 +9,10 @@ fn ids(ranges: &[(u64, u64)]) -> IdSet {
 
 /// Returns evidence in which trade `id` happened at `id` milliseconds.
 fn evidence(latest: Option<(u64, u64)>) -> IdEvidence {
-    let latest = latest.map(|(id, to_ms)| Latest {
-        last_id: Some(id),
-        to_us: to_ms * 1000,
-        is_halted: false,
-    });
-    IdEvidence {
-        latest,
-        times_us: [10, 20, 30, 40].map(|id| (id, id * 1000)).into(),
-        ..IdEvidence::default()
-    }
+    let latest =
+        latest.map(|(id, ms)| Latest { last_id: Some(id), to_us: ms * 1000, is_halted: false });
+    let times_us = [10, 20, 30, 40].map(|id| (id, id * 1000)).into();
+    IdEvidence { latest, times_us, ..IdEvidence::default() }
 }
 
 fn proven_to(evidence: &IdEvidence, held: &[(u64, u64)]) -> u64 {
@@ -30,13 +24,8 @@ fn proof_stops_at_a_hole_until_it_is_resolved() {
     let (answered, held) = (evidence(Some((40, 500))), [(10, 20), (30, 40)]);
     assert_eq!(proven_to(&answered, &held), 20);
     assert_eq!(proven_to(&answered, &[(10, 40)]), 500);
-    assert_eq!(
-        proven_to(
-            &IdEvidence { lost: ids(&[(21, 25)]), not_issued: ids(&[(26, 29)]), ..answered },
-            &held
-        ),
-        500
-    );
+    let resolved = IdEvidence { lost: ids(&[(21, 25)]), not_issued: ids(&[(26, 29)]), ..answered };
+    assert_eq!(proven_to(&resolved, &held), 500);
 }
 
 #[test]
@@ -72,31 +61,26 @@ fn gaps_in_imported_history_do_not_stop_a_proof() {
 #[test]
 fn a_candle_needs_both_neighbours_or_the_proof_of_its_end() {
     let complete = |held: &[(u64, u64)], not_issued: &[(u64, u64)], proven_to| {
-        is_complete(
-            IdRange { first: 10, last: 20 },
-            60_000,
-            &ids(held),
-            &ids(not_issued),
-            WallTime(proven_to),
-        )
+        let candle = IdRange { first: 10, last: 20 };
+        is_complete(candle, 60_000, &ids(held), &ids(not_issued), WallTime(proven_to))
     };
     assert!(complete(&[(9, 21)], &[], 0) && complete(&[(9, 20)], &[], 60));
     assert!(!complete(&[(9, 20)], &[], 59) && !complete(&[(10, 21)], &[], 60));
     assert!(!complete(&[(9, 20), (22, 22)], &[], 60), "a later hole withdraws the proof");
     assert!(complete(&[(5, 5), (10, 14), (16, 20), (30, 30)], &[(6, 9), (15, 15), (21, 29)], 0));
-    assert!(
-        !complete(&[(10, 21)], &[(6, 9)], 0),
-        "the trade before the skipped ids may be of this minute"
-    );
+    assert!(!complete(&[(10, 21)], &[(6, 9)], 0), "trade 5 may be of this minute");
 }
 
 #[test]
 fn minutes_awaiting_a_rebuild_are_not_proven() {
     let minutes = |first: u64, end: u64| first * 60_000_000..end * 60_000_000;
     let timeline = Timeline::new(None, minutes(90, 90).start, u64::MAX, false);
-    assert_eq!(timeline.doubt(minutes(10, 80), true), None);
+    assert_eq!(timeline.unproven_reason(minutes(10, 80), true), None);
     let timeline = timeline.with_stale(Some(&ids(&[(20, 100)])));
-    assert_eq!(timeline.doubt(minutes(10, 80), true), Some(UnprovenReason::Repairing));
+    assert_eq!(timeline.unproven_reason(minutes(10, 80), true), Some(UnprovenReason::Repairing));
     // The time before the stale minutes and the live range are unaffected.
-    assert_eq!([minutes(10, 20), minutes(90, 91)].map(|it| timeline.doubt(it, true)), [None; 2]);
+    assert_eq!(
+        [minutes(10, 20), minutes(90, 91)].map(|it| timeline.unproven_reason(it, true)),
+        [None; 2]
+    );
 }

@@ -31,7 +31,7 @@ pub struct Timeline {
     /// The time from which live trades were recorded.
     live_from_us: u64,
     /// The unproven ranges of the live period. The first entry starts where the proof ends.
-    doubts: Vec<(Range<u64>, UnprovenReason)>,
+    unproven: Vec<(Range<u64>, UnprovenReason)>,
     /// The time ranges of imported files without trade ids, before the live period.
     imported: Vec<Range<u64>>,
     /// The minutes, since 1970, whose candles do not reflect an import or a revert yet.
@@ -48,7 +48,7 @@ pub fn overdue_after(pairs: usize) -> Millis {
 impl Timeline {
     /// Returns the timeline of a source that was never recorded live.
     pub fn without_live_record() -> Self {
-        Self { doubts: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
+        Self { unproven: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
     }
 
     /// Returns a timeline in which only the time after the proof is unproven. Before `linked_to_us`, trade ids alone
@@ -59,22 +59,14 @@ impl Timeline {
         linked_to_us: u64,
         is_overdue: bool,
     ) -> Self {
-        let (proven_to, doubt) = match proof {
-            Some(proof) => (
-                proof.proven_to,
-                if is_overdue { UnprovenReason::Overdue } else { UnprovenReason::Unconfirmed },
-            ),
+        let (proven_to, reason) = match proof {
+            Some(proof) if is_overdue => (proof.proven_to, UnprovenReason::Overdue),
+            Some(proof) => (proof.proven_to, UnprovenReason::Unconfirmed),
             None => (WallTime(0), UnprovenReason::NotRecorded),
         };
-        let doubts = vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, doubt)];
-        Self {
-            proof,
-            live_from_us,
-            doubts,
-            imported: Vec::new(),
-            stale: IdSet::new(),
-            expired_before_us: 0,
-        }
+        let unproven = vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, reason)];
+        let (imported, stale, expired_before_us) = Default::default();
+        Self { proof, live_from_us, unproven, imported, stale, expired_before_us }
     }
 
     /// Adds the retention cutoff. Ranges that cross it are unproven, unless another tier `continues` the data.
@@ -82,10 +74,8 @@ impl Timeline {
     pub fn with_expired(mut self, before: WallTime, continues: bool) -> Self {
         self.expired_before_us = before.0.saturating_mul(1000);
         if !continues && before.0 > 0 {
-            self.doubts.push((
-                self.expired_before_us - 1..self.expired_before_us,
-                UnprovenReason::Expired,
-            ));
+            let boundary = self.expired_before_us - 1..self.expired_before_us;
+            self.unproven.push((boundary, UnprovenReason::Expired));
         }
         self
     }
@@ -109,10 +99,10 @@ impl Timeline {
             let missing = IdSet::span(ids.first, ids.last).without(&evidence.not_issued);
             let lost = missing.within(&evidence.lost);
             if !replaced.map_or(lost.is_empty(), |replaced| lost.without(replaced).is_empty()) {
-                self.doubts.push((times.clone(), UnprovenReason::Lost));
+                self.unproven.push((times.clone(), UnprovenReason::Lost));
             }
             if missing != lost || !lost.is_empty() && self.is_stale(times) {
-                self.doubts.push((times.clone(), UnprovenReason::Repairing));
+                self.unproven.push((times.clone(), UnprovenReason::Repairing));
             }
         }
         self
@@ -121,9 +111,8 @@ impl Timeline {
     /// Adds minutes whose candles are not served.
     #[must_use]
     pub fn with_withheld(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
-        self.doubts.extend(
-            opens_us.into_iter().map(|at_us| (at_us..at_us + MINUTE_US, UnprovenReason::Withheld)),
-        );
+        let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + MINUTE_US);
+        self.unproven.extend(minutes.map(|minute| (minute, UnprovenReason::Withheld)));
         self
     }
 
@@ -149,19 +138,18 @@ impl Timeline {
 
     /// Returns the time up to which the live period is proven, if there is one.
     pub fn proven_to(&self) -> Option<WallTime> {
-        self.proof
-            .map(|it| it.proven_to)
-            .or(self.doubts.first().map(|(edge, _)| WallTime(edge.start / 1000)))
+        let first_unproven = self.unproven.first().map(|(times, _)| WallTime(times.start / 1000));
+        self.proof.map(|it| it.proven_to).or(first_unproven)
     }
 
     /// Returns the worst [`UnprovenReason`] in a range of the live period. An empty range checks the boundary at its start.
-    pub fn live_doubt(&self, times: &Range<u64>) -> Option<UnprovenReason> {
-        self.overlapping(times).map(|(_, doubt)| *doubt).max()
+    pub fn live_unproven_reason(&self, times: &Range<u64>) -> Option<UnprovenReason> {
+        self.overlapping(times).map(|(_, reason)| *reason).max()
     }
 
     /// Returns the worst [`UnprovenReason`] in a time range. Before the live period only complete candles prove anything; set
     /// `is_linked` if such a candle covers or adjoins the range.
-    pub fn doubt(&self, times: Range<u64>, is_linked: bool) -> Option<UnprovenReason> {
+    pub fn unproven_reason(&self, times: Range<u64>, is_linked: bool) -> Option<UnprovenReason> {
         let is_imported =
             self.imported.iter().any(|it| it.start <= times.start && times.end <= it.end);
         let history = match () {
@@ -173,12 +161,12 @@ impl Timeline {
             true => Some(UnprovenReason::Repairing),
             false => Some(history).filter(|_| !is_linked),
         };
-        self.live_doubt(&times).max(history.filter(|_| times.start < self.live_from_us))
+        self.live_unproven_reason(&times).max(history.filter(|_| times.start < self.live_from_us))
     }
 
     /// Returns why a candle is unproven. `is_linked` is the candle's stored `complete` flag, or true if
     /// [`Self::explains`] covers the candle.
-    pub fn candle_doubt(
+    pub fn candle_unproven_reason(
         &self,
         times: Range<u64>,
         is_closed: bool,
@@ -189,27 +177,24 @@ impl Timeline {
             (true, _) => None,
             (false, _) => Some(UnprovenReason::Unconfirmed),
         };
-        self.doubt(times, is_linked).max(own)
+        self.unproven_reason(times, is_linked).max(own)
     }
 
     /// Returns whether this timeline has a reason for a live minute being incomplete.
     pub fn explains(&self, open_us: u64) -> bool {
-        open_us >= self.live_from_us && self.live_doubt(&(open_us..open_us + MINUTE_US)).is_some()
+        open_us >= self.live_from_us
+            && self.live_unproven_reason(&(open_us..open_us + MINUTE_US)).is_some()
     }
 
     /// Returns the latest minute boundary up to `at_us` that is not inside or at the end of a temporarily unknown
     /// range.
     pub fn known_to(&self, mut at_us: u64) -> u64 {
         let is_temporary =
-            |doubt: UnprovenReason| doubt.voids_values() && doubt != UnprovenReason::Lost;
+            |reason: UnprovenReason| reason.voids_values() && reason != UnprovenReason::Lost;
         loop {
             let moment = at_us.saturating_sub(1)..at_us;
-            match self
-                .overlapping(&moment)
-                .filter(|it| is_temporary(it.1))
-                .map(|it| it.0.start)
-                .min()
-            {
+            let unknown = self.overlapping(&moment).filter(|it| is_temporary(it.1));
+            match unknown.map(|it| it.0.start).min() {
                 Some(start) if start >= self.live_from_us => at_us = start - start % MINUTE_US,
                 _ => return at_us,
             }
@@ -231,6 +216,6 @@ impl Timeline {
         &self,
         times: &Range<u64>,
     ) -> impl Iterator<Item = &(Range<u64>, UnprovenReason)> {
-        self.doubts.iter().filter(|(span, _)| span.start < times.end && span.end > times.start)
+        self.unproven.iter().filter(|(span, _)| span.start < times.end && span.end > times.start)
     }
 }

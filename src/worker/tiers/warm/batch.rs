@@ -33,21 +33,14 @@ impl From<CandleBatch> for BatchRecord {
 impl CandleBatch {
     /// Encodes the batch into the bytes that the chain hash covers.
     pub fn encode(&self) -> Vec<u8> {
-        BatchRecord {
-            header: self.header,
-            proofs: self.proofs.clone(),
-            rows: encode_rows(&self.rows),
-        }
-        .encode()
+        let rows = encode_rows(&self.rows);
+        BatchRecord { header: self.header, proofs: self.proofs.clone(), rows }.encode()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let mut reader = FieldReader { bytes, at: 0 };
         let (header, proofs) = read_header_and_proofs(&mut reader)?;
-        let mut rows = Vec::new();
-        for _ in 0..header.rows {
-            rows.push(take_row(&mut reader)?);
-        }
+        let rows = (0..header.rows).map(|_| read_row(&mut reader)).collect::<Result<_, _>>()?;
         reader.expect_end()?;
         Ok(Self { header, proofs: proofs.to_vec(), rows })
     }
@@ -61,25 +54,25 @@ pub fn check(record: &[u8]) -> Result<(), RecordError> {
 /// Encodes rows as they follow a record's header.
 pub fn encode_rows(rows: &[Candle]) -> Vec<u8> {
     let mut out = Vec::with_capacity(rows.len() * 120);
-    rows.iter().for_each(|row| put_row(&mut out, row));
+    rows.iter().for_each(|row| write_row(&mut out, row));
     out
 }
 
 /// Encodes one row. The store's undo log and digest use the same encoding.
 pub fn encode_row(row: &Candle) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
-    put_row(&mut out, row);
+    write_row(&mut out, row);
     out
 }
 
 pub fn decode_row(bytes: &[u8]) -> Result<Candle, RecordError> {
     let mut reader = FieldReader { bytes, at: 0 };
-    let row = take_row(&mut reader)?;
+    let row = read_row(&mut reader)?;
     reader.expect_end()?;
     Ok(row)
 }
 
-fn put_row(out: &mut Vec<u8>, row: &Candle) {
+fn write_row(out: &mut Vec<u8>, row: &Candle) {
     let symbol = row.source.symbol.as_str().as_bytes();
     out.push(row.source.venue.code());
     out.push(u8::try_from(symbol.len()).unwrap_or(0)); // At most `Symbol::LEN_MAX`.
@@ -129,7 +122,7 @@ pub fn state_name(state: CandleState) -> &'static str {
     }
 }
 
-fn take_row(reader: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
+fn read_row(reader: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
     let code = reader.u8("venue")?;
     let venue =
         VenueId::from_code(code).ok_or(RecordError::Unknown { field: "venue", value: code })?;

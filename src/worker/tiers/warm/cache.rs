@@ -4,13 +4,14 @@
 //! result therefore equals the store's content at the returned position, and stale rows cannot overwrite newer ones.
 
 use crate::ingest::model::Source;
+use crate::lock;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::tiers::warm::candle::Candle;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -88,7 +89,7 @@ impl CandleCache {
         times: &Range<u64>,
         limit: usize,
     ) -> Option<(Vec<Candle>, Position)> {
-        let mut cached = self.cached();
+        let mut cached = lock(&self.0);
         let (at, number) = (cached.at, cached.reads.all);
         let series = cached.series.get_mut(source);
         let found = series.and_then(|series| {
@@ -104,7 +105,7 @@ impl CandleCache {
         let Some(first) = newest.first() else { return };
         let from_us = if newest.len() < CANDLES_PER_SOURCE_MAX { 0 } else { first.open_us };
         let candles = newest.iter().map(|candle| (candle.open_us, candle.clone())).collect();
-        let mut cached = self.cached();
+        let mut cached = lock(&self.0);
         cached.at = at;
         let last_read = cached.reads.all;
         cached.series.insert(source.clone(), Series { from_us, candles, last_read });
@@ -113,33 +114,28 @@ impl CandleCache {
 
     /// Returns the token of the last record that was applied since the start.
     pub fn token(&self) -> Option<Token> {
-        self.cached().token
+        lock(&self.0).token
     }
 
     /// Returns the cached candles of up to `count` sources, beginning with the `turn`th.
     pub fn sample(&self, turn: usize, count: usize) -> Vec<Vec<Candle>> {
-        let cached = self.cached();
+        let cached = lock(&self.0);
         let all = cached.series.values().cycle().skip(turn % cached.series.len().max(1));
-        all.take(count.min(cached.series.len()))
-            .map(|it| it.candles.values().cloned().collect())
-            .collect()
+        let sampled = all.take(count.min(cached.series.len()));
+        sampled.map(|it| it.candles.values().cloned().collect()).collect()
     }
 
     pub fn has(&self, source: &Source) -> bool {
-        self.cached().series.contains_key(source)
+        lock(&self.0).series.contains_key(source)
     }
 
     /// Returns the read counts since the process started, and within [`STATS_WINDOW`].
     pub fn reads(&self) -> (CacheStats, CacheStats) {
-        let cached = self.cached();
+        let cached = lock(&self.0);
         let mut recent_stats = CacheStats::default();
         let recent = cached.recent_stats.iter().filter(|(since, _)| since.elapsed() < STATS_WINDOW);
         recent.for_each(|(_, reads)| recent_stats.add(*reads));
         (cached.reads, recent_stats)
-    }
-
-    fn cached(&self) -> MutexGuard<'_, CacheState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -149,11 +145,7 @@ impl CacheState {
         match self.recent_stats.back_mut().filter(|(since, _)| since.elapsed() < STATS_BUCKET) {
             Some((_, step)) => step.add(reads),
             None => {
-                while self
-                    .recent_stats
-                    .pop_front_if(|(since, _)| since.elapsed() >= STATS_WINDOW)
-                    .is_some()
-                {}
+                self.recent_stats.retain(|(since, _)| since.elapsed() < STATS_WINDOW);
                 self.recent_stats.push_back((Instant::now(), reads));
             }
         }
@@ -174,7 +166,7 @@ impl CacheState {
 
 impl RowObserver<Candle> for CandleCache {
     fn on_applied(&self, rows: &[Candle], at: Position, token: Token) {
-        let mut cached = self.cached();
+        let mut cached = lock(&self.0);
         if cached.token.replace(token).is_some_and(|before| before != token) {
             cached.series.clear();
         }
@@ -187,7 +179,7 @@ impl RowObserver<Candle> for CandleCache {
     }
 
     fn on_replaced(&self) {
-        self.cached().series.clear();
+        lock(&self.0).series.clear();
     }
 }
 
@@ -205,6 +197,14 @@ mod tests {
 
     fn in_memory() -> CandleStoreHandle {
         CandleStoreHandle::open(&(Arc::new(TokioSpawn) as Arc<dyn Spawn>), None).unwrap()
+    }
+
+    /// Applies a batch of `rows` after `end`, and returns the new end.
+    fn put(candles: &CandleStoreHandle, end: Position, rows: Vec<Candle>) -> Position {
+        let bytes = batch(Token { incarnation: 0, epoch: 1 }, end, BatchKind::Data, rows).encode();
+        let end = position_after(end, &bytes);
+        candles.store().lock().unwrap().apply(&bytes, end.hash).unwrap();
+        end
     }
 
     #[derive(Clone, Debug)]
@@ -233,20 +233,13 @@ mod tests {
             tokio::runtime::Runtime::new().unwrap().block_on(async {
                 let candles = in_memory();
                 let symbols = ["BTC/USD", "ETH/USD", "SOL/USD", "XRP/USD"];
-                let put = |end: Position, rows| {
-                    let token = Token { incarnation: 0, epoch: 1 };
-                    let bytes = batch(token, end, BatchKind::Data, rows).encode();
-                    let end = position_after(end, &bytes);
-                    candles.store().lock().unwrap().apply(&bytes, end.hash).unwrap();
-                    end
-                };
                 // Start with more candles than the cache keeps.
                 let many = (0..CANDLES_PER_SOURCE_MAX as u64 + 50).map(|minute| row("BTC/USD", minute, 1));
-                let mut end = put(Position::START, many.collect());
+                let mut end = put(&candles, Position::START, many.collect());
                 for done in all {
                     match done {
                         Operation::Write { symbol, minute, close } => {
-                            end = put(end, vec![row(symbols[symbol], minute, close)]);
+                            end = put(&candles, end, vec![row(symbols[symbol], minute, close)]);
                         }
                         Operation::Undo { records } => {
                             let store = candles.store();
@@ -276,11 +269,7 @@ mod tests {
         let source = row("BTC/USD", 0, 0).source;
         let mut end = Position::START;
         for minute in 0..10 {
-            let token = Token { incarnation: 0, epoch: 1 };
-            let bytes =
-                batch(token, end, BatchKind::Data, vec![row("BTC/USD", minute, 5)]).encode();
-            end = position_after(end, &bytes);
-            candles.store().lock().unwrap().apply(&bytes, end.hash).unwrap();
+            end = put(&candles, end, vec![row("BTC/USD", minute, 5)]);
             let found = candles.latest(&source, 0..u64::MAX, 500).await.unwrap();
             assert_eq!((found.rows.len() as u64, found.at), (minute + 1, end));
         }

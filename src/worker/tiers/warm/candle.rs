@@ -13,18 +13,14 @@
 //! Open and close are the prices of the lowest and highest id, because ids give the venue's order while times may tie.
 //! An interval without trades has no candle. This module uses no clock, disk or lease; time comes from the watermark.
 
-use crate::tiers::quality;
-use cryptorun_core::types::time::WallTime;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
-
 use crate::ingest::decimal::rescale;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
-use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
+use crate::tiers::quality;
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 pub use union::{UnionResult, merge_candles, of_trades};
 
@@ -33,8 +29,7 @@ mod union;
 /// Maximum id ranges remembered per source. A feed without gaps needs one; this bounds the memory of one with many.
 const SEEN_SPANS_MAX: usize = 4_096;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CandleState {
     /// Still accepting trades.
     Open,
@@ -43,7 +38,7 @@ pub enum CandleState {
     Revised,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candle {
     pub source: Source,
     pub interval_us: u64,
@@ -56,10 +51,8 @@ pub struct Candle {
     pub low: i64,
     pub close: i64,
     /// The sum of quantities, at `qty_scale`.
-    #[serde(with = "as_text")]
     pub volume: i128,
     /// Price times quantity, at `price_scale + qty_scale`.
-    #[serde(with = "as_text")]
     pub quote_volume: i128,
     pub trades: u64,
     pub first_trade_id: u64,
@@ -68,24 +61,9 @@ pub struct Candle {
     pub holes: Vec<IdRange>,
     /// Whether the candle has every trade of its interval; see [`quality::is_complete`].
     pub complete: bool,
-    #[serde(default)]
     pub clock: ClockState,
     pub state: CandleState,
     pub revision: u32,
-}
-
-/// Serializes an `i128` as a string, because most JSON parsers lose precision above 2^53.
-mod as_text {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-
-    pub fn serialize<S: Serializer>(number: &i128, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&number.to_string())
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<i128, D::Error> {
-        let text = String::deserialize(from)?;
-        text.parse().map_err(|_| D::Error::custom(format_args!("not a whole number: {text:?}")))
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,14 +189,11 @@ impl Aggregator {
                     candles.iter().map(|(candle, _)| candle.open_us).min().unwrap_or(0);
             } // Otherwise an evicted candle is being reloaded, and the floor stays.
             for (candle, ids) in candles {
-                ids.ranges().for_each(|range| series.seen.insert_range(range));
-                let bucket = Bucket {
-                    dirty: false,
-                    published: candle.state != CandleState::Open,
-                    ids,
-                    candle,
-                };
-                series.buckets.insert(bucket.candle.open_us, bucket);
+                series.seen.insert_all(&ids);
+                let published = candle.state != CandleState::Open;
+                series
+                    .buckets
+                    .insert(candle.open_us, Bucket { candle, ids, dirty: false, published });
             }
             series.newest_us = series.buckets.last_key_value().map(|(open_us, _)| *open_us);
         }
@@ -241,7 +216,7 @@ impl Aggregator {
             Some(bucket) => bucket.candle.add(trade)?,
             None => {
                 let bucket = Bucket {
-                    candle: Candle::begin(trade, open_us, self.interval_us)?,
+                    candle: Candle::begin(trade, self.interval_us)?,
                     ids: IdSet::new(),
                     dirty: true,
                     // The interval closed without a candle, which readers took to mean "no trades".
@@ -351,9 +326,8 @@ impl Aggregator {
     /// Returns a candle's current state, if it is in memory.
     pub fn current(&self, source: &Source, open_us: u64) -> Option<Candle> {
         let bucket = self.series.get(source)?.buckets.get(&open_us)?;
-        let candle = &bucket.candle;
-        let id_span = IdRange { first: candle.first_trade_id, last: candle.last_trade_id };
-        Some(Candle { holes: bucket.ids.missing_in(id_span), ..candle.clone() })
+        let holes = bucket.ids.missing_in(bucket.candle.id_span());
+        Some(Candle { holes, ..bucket.candle.clone() })
     }
 
     /// Replaces a candle with one that has more trades, to be emitted by the next drain. Returns the candle unused if
@@ -372,48 +346,14 @@ impl Aggregator {
         let closed = series.watermark_us >= closes_at;
         let state = if closed { CandleState::Closed } else { CandleState::Open };
         let (state, revision) = known.map_or((state, 0), |b| (b.candle.state, b.candle.revision));
-        let bucket = Bucket {
-            published: known.is_some_and(|bucket| bucket.published),
-            candle: Candle { state, revision, ..candle },
-            ids,
-            dirty: true,
-        };
-        series.buckets.insert(open_us, bucket);
+        let published = known.is_some_and(|bucket| bucket.published);
+        let candle = Candle { state, revision, ..candle };
+        series.buckets.insert(open_us, Bucket { candle, ids, dirty: true, published });
         Ok(None)
     }
 
     pub fn watermark(&self, source: &Source) -> Option<u64> {
         self.series.get(source).map(|series| series.watermark_us).filter(|at| *at > 0)
-    }
-
-    /// Returns the point at which a feed must resume so that these candles miss no trade.
-    pub fn resume(&self, source: &Source) -> Option<ResumePoint> {
-        let series = self.series.get(source)?;
-        let holder = |id: u64| series.buckets.values().find(|bucket| bucket.ids.contains(id));
-        // A candle's open time is at or before all of its trades, which is enough for a history query.
-        let time_of = |id: u64| holder(id).map_or(series.floor_us, |bucket| bucket.candle.open_us);
-        let last = series.seen.last()?;
-        let missing = self.missing(source).into_iter();
-        Some(ResumePoint {
-            last: TradeMark { id: last, at_us: time_of(last) },
-            missing: missing
-                .map(|ids| MissingIds { ids, since_us: time_of(ids.first - 1) })
-                .collect(),
-        })
-    }
-
-    /// Returns the highest id counted.
-    pub fn last_id(&self, source: &Source) -> Option<u64> {
-        self.series.get(source).and_then(|series| series.seen.last())
-    }
-
-    /// Returns the gaps between the lowest and the highest id counted.
-    pub fn missing(&self, source: &Source) -> Vec<IdRange> {
-        let Some(series) = self.series.get(source) else { return Vec::new() };
-        match (series.seen.first(), series.seen.last()) {
-            (Some(first), Some(last)) => series.seen.missing_in(IdRange { first, last }),
-            _ => Vec::new(),
-        }
     }
 }
 
@@ -424,10 +364,8 @@ impl Series {
 
     /// Marks as dirty the candles that have become complete, and the previously newest one if it no longer is.
     fn recheck_completeness(&mut self) {
-        let newest_us = std::mem::replace(
-            &mut self.newest_us,
-            self.buckets.last_key_value().map(|(at, _)| *at),
-        );
+        let newest_us = self.buckets.last_key_value().map(|(open_us, _)| *open_us);
+        let newest_us = std::mem::replace(&mut self.newest_us, newest_us);
         let Some(from) = self.recheck_from_us.take().into_iter().chain(newest_us).min() else {
             return;
         };
@@ -442,11 +380,7 @@ impl Series {
 
     /// Returns the trade ids of the candles in memory.
     fn held(&self) -> IdSet {
-        let mut held = IdSet::new();
-        for bucket in self.buckets.values() {
-            bucket.ids.ranges().for_each(|range| held.insert_range(range));
-        }
-        held
+        self.buckets.values().flat_map(|bucket| bucket.ids.ranges()).collect()
     }
 
     /// Evicts the oldest closed and drained candles beyond `keep`.
@@ -468,15 +402,18 @@ impl Candle {
         IdSet::span(self.first_trade_id, self.last_trade_id).without(&self.holes.clone().into())
     }
 
+    pub(super) fn end_us(&self) -> u64 {
+        self.open_us.saturating_add(self.interval_us)
+    }
+
+    /// Returns the source and open time, which identify the candle within a scope.
+    pub(super) fn key(&self) -> (Source, u64) {
+        (self.source.clone(), self.open_us)
+    }
+
     /// Applies [`quality::is_complete`] to this candle.
     pub fn is_proven(&self, held: &IdSet, not_issued: &IdSet, proven_to: WallTime) -> bool {
-        quality::is_complete(
-            self.id_span(),
-            self.open_us.saturating_add(self.interval_us),
-            held,
-            not_issued,
-            proven_to,
-        )
+        quality::is_complete(self.id_span(), self.end_us(), held, not_issued, proven_to)
     }
 
     /// Returns whether both candles have the same trade ids, prices and volumes, ignoring scale.
@@ -499,13 +436,7 @@ impl Candle {
         for trade in trades.iter().filter(|trade| ids.insert(trade.id)).collect::<Vec<_>>() {
             match &mut candle {
                 Some(candle) => candle.add(trade)?,
-                None => {
-                    candle = Some(Self::begin(
-                        trade,
-                        trade.at_us - trade.at_us % interval_us,
-                        interval_us,
-                    )?)
-                }
+                None => candle = Some(Self::begin(trade, interval_us)?),
             }
         }
         Ok(candle.map(|candle| Self { holes: ids.missing_in(candle.id_span()), ..candle }))
@@ -523,11 +454,11 @@ impl Candle {
         IdRange { first: self.first_trade_id, last: self.last_trade_id }
     }
 
-    fn begin(trade: &Trade, open_us: u64, interval_us: u64) -> Result<Self, ApplyError> {
+    fn begin(trade: &Trade, interval_us: u64) -> Result<Self, ApplyError> {
         let mut candle = Self {
             source: trade.source.clone(),
             interval_us,
-            open_us,
+            open_us: trade.at_us - trade.at_us % interval_us,
             price_scale: trade.price_scale,
             qty_scale: trade.qty_scale,
             open: trade.price,
@@ -552,11 +483,8 @@ impl Candle {
     /// Returns the candle's trade ids, after checking that it is a consistent candle of `interval_us`.
     fn checked_ids(&self, interval_us: u64) -> Result<IdSet, SeedError> {
         let malformed = |what| Err(SeedError::Malformed { name: name_of(self), what });
-        let id_span = IdRange { first: self.first_trade_id, last: self.last_trade_id };
-        if interval_us == 0
-            || self.interval_us != interval_us
-            || !self.open_us.is_multiple_of(interval_us)
-        {
+        let (id_span, is_aligned) = (self.id_span(), self.open_us.is_multiple_of(interval_us));
+        if interval_us == 0 || self.interval_us != interval_us || !is_aligned {
             return malformed("another interval");
         }
         if id_span.first > id_span.last {
@@ -566,8 +494,7 @@ impl Candle {
         if prices.iter().any(|price| *price < self.low || *price > self.high) {
             return malformed("a price outside low and high");
         }
-        let mut ids = IdSet::new();
-        ids.insert_range(id_span);
+        let mut ids = IdSet::span(id_span.first, id_span.last);
         for hole in &self.holes {
             if hole.first > hole.last || hole.first <= id_span.first || hole.last >= id_span.last {
                 return malformed("a hole outside its ids");
@@ -591,10 +518,8 @@ impl Candle {
 
     fn checked_add(&mut self, trade: &Trade) -> Option<()> {
         // A venue may increase a pair's precision in the middle of a minute.
-        let mut next = self.at_scales(
-            self.price_scale.max(trade.price_scale),
-            self.qty_scale.max(trade.qty_scale),
-        )?;
+        let price_scale = self.price_scale.max(trade.price_scale);
+        let mut next = self.at_scales(price_scale, self.qty_scale.max(trade.qty_scale))?;
         let price = narrow(rescale(trade.price.into(), trade.price_scale, next.price_scale)?)?;
         let qty = rescale(trade.qty.into(), trade.qty_scale, next.qty_scale)?;
         next.high = next.high.max(price);

@@ -1,7 +1,6 @@
 //! Shared, asynchronous access to one warm scope's candle store.
 
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source};
 use crate::lock;
 use crate::scope::conflict::Conflict;
@@ -43,11 +42,8 @@ pub struct CandlesAt {
 impl CandleStoreHandle {
     /// Opens the SQLite store in `file`, or an in-memory store if `file` is `None`.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
-        Ok(Self {
-            shared: SharedStore::open(spawn, file)?,
-            isolated: Arc::default(),
-            extents: Arc::default(),
-        })
+        let shared = SharedStore::open(spawn, file)?;
+        Ok(Self { shared, isolated: Arc::default(), extents: Arc::default() })
     }
 
     /// Returns the store to which the sink applies records.
@@ -110,10 +106,9 @@ impl CandleStoreHandle {
             let last = row.last_trade_id.saturating_add(1).min(highest);
             row.complete &= held.contains_all(IdRange { first, last });
         }
-        let mut withheld = self.damage().of(source, &times);
-        withheld.extend(
-            rows.extract_if(.., |row| row.clock == ClockState::Quarantined).map(|row| row.open_us),
-        );
+        let mut withheld = self.damage().open_times(source, &times);
+        let quarantined = rows.extract_if(.., |row| row.clock == ClockState::Quarantined);
+        withheld.extend(quarantined.map(|row| row.open_us));
         withheld.sort_unstable();
         (rows, withheld)
     }
@@ -129,22 +124,24 @@ impl CandleStoreHandle {
         if let Some((rows, at)) = self.cache().latest(source, &times, limit) {
             return Ok(CandlesAt { rows, at, others: Vec::new() });
         }
-        let of = source.clone();
+        let source = source.clone();
         self.query(move |store| {
             let at = store.position();
-            if !store.observer().cache.has(&of) {
+            if !store.observer().cache.has(&source) {
                 let newest =
-                    store.candles_latest(&of, 0, u64::MAX, cache::CANDLES_PER_SOURCE_MAX)?;
-                if newest.is_empty() && store.observer().damage.of(&of, &(0..u64::MAX)).is_empty() {
+                    store.candles_latest(&source, 0, u64::MAX, cache::CANDLES_PER_SOURCE_MAX)?;
+                let is_intact =
+                    store.observer().damage.open_times(&source, &(0..u64::MAX)).is_empty();
+                if newest.is_empty() && is_intact {
                     let others = store.newest(1)?.into_iter().map(|candle| candle.source);
                     return Ok(CandlesAt { at, others: others.collect(), ..CandlesAt::default() });
                 }
                 // Do not cache a source with a damaged row: the cache would treat the remaining rows as complete.
-                if store.observer().damage.of(&of, &(0..u64::MAX)).is_empty() {
-                    store.observer().cache.fill(&of, &newest, at);
+                if is_intact {
+                    store.observer().cache.fill(&source, &newest, at);
                 }
             }
-            let rows = store.candles_latest(&of, times.start, times.end, limit)?;
+            let rows = store.candles_latest(&source, times.start, times.end, limit)?;
             Ok(CandlesAt { rows, at, others: Vec::new() })
         })
         .await

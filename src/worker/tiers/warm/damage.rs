@@ -1,30 +1,23 @@
 //! Tracks stored candles that were found damaged. Reads omit them until they are repaired.
 
 use crate::ingest::model::Source;
+use crate::lock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 /// The way in which a stored row is damaged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
+    #[error("cannot be decoded")]
     Undecodable,
+    #[error("does not match its checksum")]
     Checksum,
+    #[error("is not a possible candle")]
     Malformed,
+    #[error("is gone")]
     Gone,
-}
-
-impl fmt::Display for Flaw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Undecodable => "cannot be decoded",
-            Self::Checksum => "does not match its checksum",
-            Self::Malformed => "is not a possible candle",
-            Self::Gone => "is gone",
-        })
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -44,41 +37,38 @@ pub struct DamagedCandles {
 
 impl DamagedCandles {
     pub fn add(&self, DamagedRow { source, open_us, .. }: DamagedRow) {
-        if source.is_some_and(|source| self.rows().entry(source).or_default().insert(open_us)) {
+        if source.is_some_and(|source| lock(&self.rows).entry(source).or_default().insert(open_us))
+        {
             self.found.notify_one();
         }
     }
 
     pub fn clear(&self, source: &Source, times: Range<u64>) {
-        if let Some(rows) = self.rows().get_mut(source) {
+        if let Some(rows) = lock(&self.rows).get_mut(source) {
             rows.retain(|open_us| !times.contains(open_us));
         }
     }
 
     /// Returns the open times of a source's damaged rows.
-    pub fn of(&self, source: &Source, times: &Range<u64>) -> Vec<u64> {
-        let rows = self.rows();
+    pub fn open_times(&self, source: &Source, times: &Range<u64>) -> Vec<u64> {
+        let rows = lock(&self.rows);
         rows.get(source).into_iter().flatten().filter(|it| times.contains(it)).copied().collect()
     }
 
     /// Returns the source and the open time of each damaged row.
     pub fn all(&self) -> Vec<(Source, u64)> {
-        let rows = self.rows();
+        let rows = lock(&self.rows);
         rows.iter()
             .flat_map(|(source, times)| times.iter().map(|it| (source.clone(), *it)))
             .collect()
     }
 
     pub fn has(&self, source: &Source, open_us: u64) -> bool {
-        self.rows().get(source).is_some_and(|times| times.contains(&open_us))
+        lock(&self.rows).get(source).is_some_and(|times| times.contains(&open_us))
     }
 
     /// Waits until another damaged row is found.
     pub async fn found(&self) {
         self.found.notified().await;
-    }
-
-    fn rows(&self) -> MutexGuard<'_, BTreeMap<Source, BTreeSet<u64>>> {
-        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

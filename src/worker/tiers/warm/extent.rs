@@ -52,23 +52,18 @@ impl Extents {
             let mut holes = Vec::new();
             for ids in all.without(&ids).without(&ledger.not_issued(&source)).ranges() {
                 let [before, after] = candles_around(store, &source, ids)?;
-                holes.push(Hole {
-                    ids,
-                    times: before.map_or(0, |it| it.open_us)..after.map_or(u64::MAX, |it| end(&it)),
-                });
+                let end_us = after.map_or(u64::MAX, |it| it.end_us());
+                holes.push(Hole { ids, times: before.map_or(0, |it| it.open_us)..end_us });
             }
+            let last = newest.last();
+            let linked = last.filter(|_| quarantined.len() < QUARANTINED_MAX);
             let extent = Extent {
                 first_us: first.open_us,
-                live_from_us: if first.complete { first.open_us } else { end(&first) },
-                linked_to_us: newest
-                    .last()
-                    .filter(|_| quarantined.len() < QUARANTINED_MAX)
-                    .map_or(0, |it| it.open_us),
-                closed_to_us: closed.filter(|_| quarantined.is_empty()).map_or(0, end),
+                live_from_us: if first.complete { first.open_us } else { first.end_us() },
+                linked_to_us: linked.map_or(0, |it| it.open_us),
+                closed_to_us: closed.filter(|_| quarantined.is_empty()).map_or(0, Candle::end_us),
                 ids,
-                newest: newest
-                    .last()
-                    .map(|it| TradeMark { id: it.last_trade_id, at_us: it.open_us }),
+                newest: last.map(|it| TradeMark { id: it.last_trade_id, at_us: it.open_us }),
                 holes,
                 quarantined_us: Vec::new(),
             };
@@ -91,13 +86,13 @@ pub fn candles_around(
         return Ok([None, None]);
     };
     // Every candle from `late_us` on begins after the ids.
-    let (mut early_us, mut late_us, mut before) = (0, end(&newest), None);
+    let (mut early_us, mut late_us, mut before) = (0, newest.end_us(), None);
     while early_us < late_us {
         let middle_us =
             early_us + (late_us - early_us) / 2 / newest.interval_us * newest.interval_us;
         match store.candles(source, middle_us, late_us, 1)?.pop() {
             Some(candle) if candle.first_trade_id < ids.first => {
-                (early_us, before) = (end(&candle), Some(candle))
+                (early_us, before) = (candle.end_us(), Some(candle))
             }
             _ => late_us = middle_us,
         }
@@ -107,8 +102,4 @@ pub fn candles_around(
         None => store.candles(source, early_us, u64::MAX, 1)?.pop(),
     };
     Ok([before, after])
-}
-
-fn end(candle: &Candle) -> u64 {
-    candle.open_us.saturating_add(candle.interval_us)
 }

@@ -166,9 +166,8 @@ impl Feeder {
         let Some(candles) = &mut self.candles else { return Ok(ForkMergeResult::default()) };
         let in_memory = |(source, open_us): &(Source, u64)| candles.current(source, *open_us);
         let mut totals = ForkMergeResult::default();
-        for MinuteMerge { current, outcome } in
-            reconcile::compare(&self.stored, forked, in_memory).await?
-        {
+        let minutes = reconcile::compare(&self.stored, forked, in_memory).await?;
+        for MinuteMerge { current, outcome } in minutes {
             totals.fates += outcome.fates;
             totals.gained += outcome.gained;
             let Some(candle) = outcome.merged else { continue };
@@ -177,8 +176,7 @@ impl Feeder {
                     Some(current) => (CandleState::Revised, current.revision + 1),
                     None => (CandleState::Closed, 0),
                 };
-                self.old_revisions
-                    .insert((old.source.clone(), old.open_us), Candle { state, revision, ..old });
+                self.old_revisions.insert(old.key(), Candle { state, revision, ..old });
             }
         }
         Ok(totals)
@@ -198,9 +196,8 @@ impl Feeder {
         for candle in self.old_revisions.values() {
             held.entry(candle.source.clone()).or_default().insert_all(&candle.ids());
         }
-        let proofs = self
-            .prover
-            .prove(&self.sources, |source| held.get(source).cloned().unwrap_or_default());
+        let held_of = |source: &Source| held.get(source).cloned().unwrap_or_default();
+        let proofs = self.prover.prove(&self.sources, held_of);
         let mut skipped = Vec::new();
         for (source, proof) in proofs.sources() {
             let not_issued = self.prover.ledger().not_issued(source);
@@ -237,9 +234,8 @@ impl Feeder {
         };
         let mut rows = candles.drain(true);
         let room = ROWS_MAX.saturating_sub(rows.len());
-        rows.extend(
-            std::iter::from_fn(|| self.old_revisions.pop_first()).take(room).map(|(_, row)| row),
-        );
+        let old = std::iter::from_fn(|| self.old_revisions.pop_first());
+        rows.extend(old.take(room).map(|(_, row)| row));
         let clock = (self.clock)();
         rows.iter_mut().for_each(|row| row.clock = clock);
         let marks: Option<Vec<u64>> =
@@ -340,13 +336,8 @@ impl EventReader for Feeder {
     fn pending_rows(&mut self, before: WallTime) -> Option<PendingWrite> {
         let Drained { rows, watermark, upto: acknowledge_up_to } = self.drain_candles(before);
         let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
-        Some(PendingWrite {
-            rows: encode_rows(&rows),
-            count,
-            watermark,
-            proofs: None,
-            acknowledge_up_to,
-        })
+        let rows = encode_rows(&rows);
+        Some(PendingWrite { rows, count, watermark, proofs: None, acknowledge_up_to })
     }
 
     fn acknowledge_written(&mut self, upto: LogOffset) {
@@ -369,7 +360,7 @@ impl ForkMerger<CandleMergeInput> for Feeder {
         parts: &ScopeContext,
         others: Vec<RegionName>,
         reviewed_digest: Hash,
-    ) -> BoxFuture<'static, Result<CandleMergeInput, String>> {
+    ) -> BoxFuture<'static, Result<CandleMergeInput, TierError>> {
         let (sink, regions) = (parts.sink.clone(), Arc::clone(&parts.regions));
         let (stored, history) = (self.stored.clone(), Arc::clone(&self.history));
         let clock = Arc::clone(&parts.platform.clock);

@@ -7,6 +7,7 @@
 
 use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
 use crate::ingest::model::{Source, VenueId};
+use crate::lock;
 use crate::tiers::symbol_map::SymbolMap;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_core::model::decision::Verdict;
@@ -14,7 +15,7 @@ use cryptorun_core::model::report::COVERS_PREFIX;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::spawn::Spawn;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How long a symbol may be silent. Equals the warning threshold of the warm tier's lag.
@@ -32,7 +33,7 @@ pub struct FollowedSymbols {
     symbol_map: Arc<SymbolMap>,
     /// Whether the symbol list comes from the cluster. If so, a symbol that is not on it was removed on purpose.
     is_replicated: bool,
-    seen: Mutex<SymbolActivity>,
+    activity: Mutex<SymbolActivity>,
 }
 
 #[derive(Default)]
@@ -46,7 +47,7 @@ struct SymbolActivity {
 
 impl FollowedSymbols {
     pub fn new(configured: BTreeSet<Source>, symbol_map: Arc<SymbolMap>) -> Self {
-        Self { configured, symbol_map, is_replicated: false, seen: Mutex::default() }
+        Self { configured, symbol_map, is_replicated: false, activity: Mutex::default() }
     }
 
     pub fn replicated(self, is_replicated: bool) -> Self {
@@ -55,14 +56,14 @@ impl FollowedSymbols {
 
     /// Rereads the store's sources if that is due. Runs in the background, so that lease renewals never wait for the
     /// disk.
-    pub fn refresh(coverage: &Arc<Self>, of: &CandleStoreHandle, spawn: &dyn Spawn, now: BootTime) {
-        let mut seen = coverage.seen();
-        if coverage.is_replicated || seen.refreshed_at.is_some_and(|at| now - at < POLL_INTERVAL) {
+    pub fn refresh(self: &Arc<Self>, store: &CandleStoreHandle, spawn: &dyn Spawn, now: BootTime) {
+        let mut activity = lock(&self.activity);
+        if self.is_replicated || activity.refreshed_at.is_some_and(|at| now - at < POLL_INTERVAL) {
             return;
         }
-        seen.refreshed_at = Some(now);
-        drop(seen);
-        let (coverage, candles) = (Arc::clone(coverage), of.clone());
+        activity.refreshed_at = Some(now);
+        drop(activity);
+        let (followed, candles) = (Arc::clone(self), store.clone());
         let task = Box::pin(async move {
             let newest = candles.query(|store| store.newest(1)).await;
             // Other checks report an unreadable store. Keep the previous list.
@@ -71,7 +72,7 @@ impl FollowedSymbols {
             let day = u64::try_from(WRITTEN_WITHIN.as_micros()).unwrap_or(u64::MAX);
             let recent =
                 newest.into_iter().filter(|candle| candle.open_us.saturating_add(day) > last);
-            coverage.seen().written = recent.map(|candle| candle.source).collect();
+            lock(&followed.activity).written = recent.map(|candle| candle.source).collect();
         });
         drop(spawn.spawn("coverage", task));
     }
@@ -86,16 +87,14 @@ impl FollowedSymbols {
         });
         let counted = (more > 0).then(|| format!("{more} more"));
         // Inconclusive, not failed: if the holder is lost, a region with most symbols is better than none.
-        named
-            .chain(counted)
-            .map(|it| (format!("{COVERS_PREFIX}{it}"), Verdict::Inconclusive))
-            .collect()
+        let check = |name| (format!("{COVERS_PREFIX}{name}"), Verdict::Inconclusive);
+        named.chain(counted).map(check).collect()
     }
 
     fn missing(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<Source> {
-        let mut seen = self.seen();
-        let all: BTreeSet<Source> = self.configured.union(&seen.written).cloned().collect();
-        let SymbolActivity { silent_since, .. } = &mut *seen;
+        let mut activity = lock(&self.activity);
+        let all: BTreeSet<Source> = self.configured.union(&activity.written).cloned().collect();
+        let SymbolActivity { silent_since, .. } = &mut *activity;
         silent_since.retain(|source, _| all.contains(source));
         let is_traded = |source: &&Source| {
             let aside = report(source, feeds).and_then(|it| it.set_aside.as_ref());
@@ -109,26 +108,20 @@ impl FollowedSymbols {
                 && symbols.contains(self.symbol_map.configured(source))
                 && venues.contains(&source.venue)
         };
-        all.into_iter()
-            .filter(|source| !is_served_elsewhere(source))
-            .filter(|source| {
-                let report = report(source, feeds).filter(|_| self.configured.contains(source));
-                match report.map(|report| report.state) {
-                    None | Some(SymbolState::Refused) => true,
-                    Some(SymbolState::Live | SymbolState::Gap { .. }) => {
-                        silent_since.remove(source);
-                        false
-                    }
-                    Some(SymbolState::Waiting | SymbolState::Stale { .. }) => {
-                        now - *silent_since.entry(source.clone()).or_insert(now) > SILENT_MAX
-                    }
+        let is_missing = |source: &Source| {
+            let report = report(source, feeds).filter(|_| self.configured.contains(source));
+            match report.map(|report| report.state) {
+                None | Some(SymbolState::Refused) => true,
+                Some(SymbolState::Live | SymbolState::Gap { .. }) => {
+                    silent_since.remove(source);
+                    false
                 }
-            })
-            .collect()
-    }
-
-    fn seen(&self) -> MutexGuard<'_, SymbolActivity> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+                Some(SymbolState::Waiting | SymbolState::Stale { .. }) => {
+                    now - *silent_since.entry(source.clone()).or_insert(now) > SILENT_MAX
+                }
+            }
+        };
+        all.into_iter().filter(|source| !is_served_elsewhere(source)).filter(is_missing).collect()
     }
 }
 
@@ -159,38 +152,34 @@ mod tests {
     }
 
     fn uncovered(
-        coverage: &FollowedSymbols,
+        followed: &FollowedSymbols,
         feeds: &[Arc<FeedReport>],
         now: BootTime,
     ) -> Vec<String> {
-        coverage.checks(feeds, now).into_keys().collect()
+        followed.checks(feeds, now).into_keys().collect()
     }
 
     #[test]
     fn rejected_or_unconfigured_symbol_is_not_covered() {
-        let coverage =
+        let followed =
             FollowedSymbols::new([source("BTC/USD"), source("XYZ/USD")].into(), Arc::default());
-        coverage.seen().written = [source("BTC/USD"), source("ETH/USD")].into();
+        lock(&followed.activity).written = [source("BTC/USD"), source("ETH/USD")].into();
         let feeds = feed(&[("BTC/USD", SymbolState::Live), ("XYZ/USD", SymbolState::Refused)]);
         let now = BootTime(1);
-        assert_eq!(uncovered(&coverage, &feeds, now), ["covers ETH/USD", "covers XYZ/USD"]);
-        assert_eq!(uncovered(&coverage, &[], now).len(), 3, "no feed at all");
+        assert_eq!(uncovered(&followed, &feeds, now), ["covers ETH/USD", "covers XYZ/USD"]);
+        assert_eq!(uncovered(&followed, &[], now).len(), 3, "no feed at all");
     }
 
     #[test]
     fn unlisted_pair_is_ignored_if_another_venue_has_it() {
         let missing = |kraken: [bool; 2], okx: [bool; 2]| {
             let feed = |venue, traded: [bool; 2]| {
-                let report = |traded| match traded {
-                    true => SymbolReport { state: SymbolState::Live, ..SymbolReport::default() },
-                    false => SymbolReport {
-                        state: SymbolState::Refused,
-                        set_aside: Some(SetAside {
-                            cause: SetAsideCause::Unlisted,
-                            reason: String::new(),
-                        }),
-                        ..SymbolReport::default()
-                    },
+                let report = |traded: bool| {
+                    let state = if traded { SymbolState::Live } else { SymbolState::Refused };
+                    let unlisted =
+                        SetAside { cause: SetAsideCause::Unlisted, reason: String::new() };
+                    let set_aside = (!traded).then_some(unlisted);
+                    SymbolReport { state, set_aside, ..SymbolReport::default() }
                 };
                 let names = ["BTC/USD", "ODD/USD"].map(|name| source(name).symbol);
                 let symbols = names.into_iter().zip(traded.map(report)).collect();
@@ -209,23 +198,23 @@ mod tests {
 
     #[test]
     fn a_symbol_may_be_silent_for_ninety_seconds() {
-        let coverage = FollowedSymbols::new([source("BTC/USD")].into(), Arc::default());
+        let followed = FollowedSymbols::new([source("BTC/USD")].into(), Arc::default());
         let (waiting, live) =
             (feed(&[("BTC/USD", SymbolState::Waiting)]), feed(&[("BTC/USD", SymbolState::Live)]));
         let at = |secs: u32| BootTime(1) + SECOND * secs;
-        assert!(uncovered(&coverage, &waiting, at(0)).is_empty());
-        assert!(uncovered(&coverage, &waiting, at(90)).is_empty());
-        assert_eq!(uncovered(&coverage, &waiting, at(91)), ["covers BTC/USD"]);
-        assert!(uncovered(&coverage, &live, at(92)).is_empty());
-        assert!(uncovered(&coverage, &waiting, at(93)).is_empty(), "the silence timer restarts");
+        assert!(uncovered(&followed, &waiting, at(0)).is_empty());
+        assert!(uncovered(&followed, &waiting, at(90)).is_empty());
+        assert_eq!(uncovered(&followed, &waiting, at(91)), ["covers BTC/USD"]);
+        assert!(uncovered(&followed, &live, at(92)).is_empty());
+        assert!(uncovered(&followed, &waiting, at(93)).is_empty(), "the silence timer restarts");
     }
 
     #[test]
     fn report_names_a_few_symbols_and_counts_the_rest() {
         let all: Vec<String> = (10..40).map(|n| format!("A{n}/USD")).collect();
-        let coverage =
+        let followed =
             FollowedSymbols::new(all.iter().map(|name| source(name)).collect(), Arc::default());
-        let reported = uncovered(&coverage, &[], BootTime(1));
+        let reported = uncovered(&followed, &[], BootTime(1));
         assert_eq!(reported.len(), NAMED_MAX + 1);
         assert_eq!(reported[0], "covers 22 more");
     }

@@ -10,6 +10,7 @@
 //! 3. The first response from the cluster ends the isolation; a restart does not.
 
 use crate::ingest::model::Source;
+use crate::lock;
 use crate::scope::ScopeContext;
 use crate::scope::tier::{EventReader, TierError, TierWriter};
 use crate::storage::fenced_log::proofs::Proofs;
@@ -21,7 +22,7 @@ use crate::tiers::warm::feeder::{Drained, Feeder};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -48,7 +49,7 @@ struct Published {
 impl IsolatedRows {
     /// Returns the proofs and the watermark of the isolated candles, or `None` if the scope is not isolated.
     pub fn freshness(&self) -> Option<(Arc<Proofs>, WallTime)> {
-        self.published().as_ref().map(|served| (Arc::clone(&served.proofs), served.watermark))
+        lock(&self.0).as_ref().map(|served| (Arc::clone(&served.proofs), served.watermark))
     }
 
     /// Overlays a source's isolated candles on `stored`, and returns the latest `limit` that open in `from_us..to_us`.
@@ -59,7 +60,7 @@ impl IsolatedRows {
         (from_us, to_us): (u64, u64),
         limit: usize,
     ) -> Vec<Candle> {
-        let served = self.published();
+        let served = lock(&self.0);
         let Some(served) = served.as_ref().filter(|_| from_us < to_us) else { return stored };
         let mut rows: BTreeMap<u64, Candle> =
             stored.into_iter().map(|candle| (candle.open_us, candle)).collect();
@@ -70,19 +71,11 @@ impl IsolatedRows {
     }
 
     fn publish(&self, rows: &[Candle], proofs: Arc<Proofs>, watermark: WallTime) {
-        let mut served = self.published();
+        let mut served = lock(&self.0);
         let served = served.get_or_insert_default();
-        served.minutes.extend(rows.iter().map(|row| (key(row), row.clone())));
+        served.minutes.extend(rows.iter().map(|row| (row.key(), row.clone())));
         (served.proofs, served.watermark) = (proofs, watermark);
     }
-
-    fn published(&self) -> MutexGuard<'_, Option<Published>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn key(candle: &Candle) -> (Source, u64) {
-    (candle.source.clone(), candle.open_us)
 }
 
 /// Writes in isolation until the cluster responds or the worker stops.
@@ -100,7 +93,7 @@ pub async fn run(parts: &ScopeContext, feeder: &mut Feeder, stop: &CancellationT
     tracing::warn!(%scope, "cluster unreachable; writing in isolation for this region's readers only");
     let ended = writer.run(feeder, stop).await;
     feeder.end();
-    *served.isolated().published() = None;
+    *lock(&served.isolated().0) = None;
     match ended {
         Ok(()) => tracing::warn!(%scope, "no longer writing in isolation"),
         Err(error) => tracing::error!(%scope, %error, "cannot write in isolation"),
@@ -135,7 +128,7 @@ impl Writer<'_> {
             let before = self.served.isolated().freshness().map(|(_, watermark)| watermark);
             let Drained { rows, watermark, .. } = feeder.drain_candles(before.unwrap_or_default());
             self.served.isolated().publish(&rows, proofs, watermark);
-            self.pending.extend(rows.into_iter().map(|row| (key(&row), row)));
+            self.pending.extend(rows.into_iter().map(|row| (row.key(), row)));
             let next = timeout(self.parts.seal_every, self.parts.session.heard());
             let (kind, is_done) = match stop.run_until_cancelled(next).await {
                 None => (BatchKind::Data, true), // Leave the fork open; the next process continues it.

@@ -8,10 +8,12 @@ use crate::ingest::history::TradeHistory;
 use crate::ingest::model::Source;
 use crate::ingest::series::in_series_of;
 use crate::replication::forks::FetchedForks;
+use crate::scope::tier::TierError;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::{Candle, UnionResult, merge_candles, of_trades};
 use crate::tiers::warm::candles::CandleStoreHandle;
+use crate::tiers::warm::feeder::FeederError;
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -60,12 +62,12 @@ pub async fn prepare(
     reviewed_digest: Hash,
     history: &dyn TradeHistory,
     now: WallTime,
-) -> Result<CandleMergeInput, String> {
+) -> Result<CandleMergeInput, TierError> {
     let prepared = CandleMergeInput::from(rows(&gathered.into_reviewed_records(reviewed_digest)?));
-    let minutes = compare(stored, &prepared, |_| None).await.map_err(|error| error.to_string())?;
+    let minutes = compare(stored, &prepared, |_| None).await.map_err(FeederError::from)?;
     let open = minutes.iter().filter_map(|minute| minute.outcome.quarantined.first());
     let open: Vec<&Candle> = open.take(VENUE_MINUTES_MAX).collect();
-    if let Some(end_us) = open.iter().map(|row| row.open_us.saturating_add(row.interval_us)).max() {
+    if let Some(end_us) = open.iter().map(|row| row.end_us()).max() {
         let left = Duration::from_micros(end_us.saturating_sub(now.0.saturating_mul(1000)));
         if left > Duration::ZERO {
             tokio::time::sleep(left.min(MINUTE) + VENUE_HISTORY_DELAY).await;
@@ -74,7 +76,7 @@ pub async fn prepare(
     let mut from_venue = BTreeMap::new();
     for row in open {
         if let Some(whole) = fetch_venue_candle(history, row).await {
-            from_venue.insert((row.source.clone(), row.open_us), whole);
+            from_venue.insert(row.key(), whole);
         }
     }
     Ok(CandleMergeInput { from_venue, ..prepared })
@@ -82,13 +84,14 @@ pub async fn prepare(
 
 /// Builds the candle of a row's minute from the venue's history.
 async fn fetch_venue_candle(history: &dyn TradeHistory, row: &Candle) -> Option<Candle> {
-    let Candle { source, open_us, interval_us, .. } = row;
-    match history.trades(source, *open_us, open_us.saturating_add(*interval_us)).await {
+    let Candle { source, open_us, .. } = row;
+    match history.trades(source, *open_us, row.end_us()).await {
         Ok(trades) => {
             let stored = |trade| in_series_of(row.first_trade_id, trade);
             of_trades(&trades.into_iter().map(stored).collect::<Vec<_>>())
         }
         Err(why) => {
+            let why = why.to_string();
             tracing::warn!(%source, open_us, why, "the venue's history does not cover a quarantined minute");
             None
         }
@@ -109,7 +112,7 @@ pub async fn compare(
 ) -> Result<Vec<MinuteMerge>, StoreError> {
     let mut minutes: BTreeMap<Key, Vec<Candle>> = BTreeMap::new();
     for row in &prepared.rows {
-        minutes.entry((row.source.clone(), row.open_us)).or_default().push(row.clone());
+        minutes.entry(row.key()).or_default().push(row.clone());
     }
     let mut found = Vec::new();
     for (key, rows) in minutes {

@@ -58,7 +58,7 @@ macro_rules! quarantined_index {
         "CREATE INDEX IF NOT EXISTS candle_quarantined ON candle (quarantined) WHERE quarantined = 1;"
     };
 }
-/// Selects the columns that [`verified`] reads.
+/// Selects the columns that [`verify_row`] reads.
 macro_rules! select {
     ($rest:literal) => {
         concat!("SELECT venue, symbol, open_us, row, sum FROM candle ", $rest)
@@ -67,6 +67,7 @@ macro_rules! select {
 use select;
 const PUT: &str = put_into!("candle");
 const PUT_STAGED: &str = put_into!("staged");
+const DELETE: &str = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
 
 /// Pages by the whole primary key: one seek, then a sequential scan.
 const PAGE: &str =
@@ -168,32 +169,30 @@ impl SqliteStore<CandleTable> {
     pub fn newest(&self, keep: usize) -> Result<Vec<Candle>, StoreError> {
         let keep = i64::try_from(keep).unwrap_or(i64::MAX);
         let mut found = Vec::new();
-        let mut source = (-1, String::new());
-        while let Some(next) = self.source_after(&source)? {
-            found.extend(self.intact_candles(self.read(NEWEST_OF, params![next.0, next.1, keep])?));
-            source = next;
+        for (venue, symbol) in self.keys()? {
+            found.extend(self.intact_candles(self.read(NEWEST_OF, params![venue, symbol, keep])?));
         }
         Ok(found)
     }
 
-    fn source_after(
-        &self,
-        (venue, symbol): &(i64, String),
-    ) -> Result<Option<(i64, String)>, StoreError> {
-        let first = |sql: &str, with: &[&dyn rusqlite::ToSql]| {
-            let source = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?));
-            self.connection().prepare_cached(sql)?.query_row(with, source).optional()
-        };
-        let next = || match first(NEXT_SYMBOL, &[venue, symbol])? {
-            None => first(NEXT_VENUE, &[venue]),
-            found => Ok(found),
-        };
-        next().map_err(|source| self.classify_error(source))
+    /// Returns the venue code and symbol of each source that has rows.
+    fn keys(&self) -> Result<Vec<(i64, String)>, StoreError> {
+        let key = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?));
+        let mut keys = Vec::new();
+        loop {
+            let (venue, symbol) = keys.last().cloned().unwrap_or((-1, String::new()));
+            let next = match self.select_first(NEXT_SYMBOL, (venue, symbol), key)? {
+                None => self.select_first(NEXT_VENUE, [venue], key)?,
+                found => found,
+            };
+            let Some(next) = next else { return Ok(keys) };
+            keys.push(next);
+        }
     }
 
     /// Like [`CandleDigest::read`], but over the store's own connection.
     pub fn digest(&self) -> Result<CandleDigest, StoreError> {
-        digest(self.connection()).map_err(|source| self.classify_error(source))
+        self.run_sql(digest)
     }
 
     fn range(
@@ -205,16 +204,11 @@ impl SqliteStore<CandleTable> {
     ) -> Result<Vec<StoredRow>, StoreError> {
         let clamp = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
-        self.read(
-            sql,
-            params![venue, symbol, clamp(times.start), clamp(times.end), clamp(limit as u64)],
-        )
+        self.read(sql, (venue, symbol, clamp(times.start), clamp(times.end), clamp(limit as u64)))
     }
 
     fn read(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<StoredRow>, StoreError> {
-        let read = || self.connection().prepare_cached(sql)?.query_map(with, verified)?.collect();
-        let rows: rusqlite::Result<Vec<StoredRow>> = read();
-        rows.map_err(|source| self.classify_error(source))
+        self.select_all(sql, with, verify_row)
     }
 
     /// Returns the intact rows, and records the damaged ones for repair.
@@ -230,13 +224,11 @@ type StoredRow = Result<(Candle, i64), DamagedRow>;
 
 /// Decodes and verifies a row of [`select`]. A row from an earlier release has no checksum, so its structure is
 /// checked.
-fn verified(row: &rusqlite::Row<'_>) -> rusqlite::Result<StoredRow> {
+fn verify_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<StoredRow> {
     let source = source_of(row.get(0)?, row.get_ref(1)?.as_str().unwrap_or_default());
     let open_us = row.get::<_, i64>(2)?.cast_unsigned();
-    let (bytes, stored) = (
-        row.get_ref(3)?.as_blob().unwrap_or_default(),
-        row.get_ref(4)?.as_i64_or_null().unwrap_or(Some(0)),
-    );
+    let bytes = row.get_ref(3)?.as_blob().unwrap_or_default();
+    let stored = row.get_ref(4)?.as_i64_or_null().unwrap_or(Some(0));
     let sum = checksum(bytes);
     let flaw = match batch::decode_row(bytes) {
         Err(_) => Flaw::Undecodable,
@@ -375,12 +367,8 @@ impl TierTables for CandleTable {
             let seq = row.get::<_, Option<i64>>(3)?.unwrap_or(0).cast_unsigned();
             let old =
                 row.get::<_, Option<Vec<u8>>>(4)?.and_then(|old| batch::decode_row(&old).ok());
-            replace(
-                tx,
-                &source,
-                row.get::<_, i64>(2)?.cast_unsigned(),
-                old.as_ref().map(|old| (seq, old)),
-            )?;
+            let open_us = row.get::<_, i64>(2)?.cast_unsigned();
+            replace(tx, &source, open_us, old.as_ref().map(|old| (seq, old)))?;
         }
         tx.execute("DELETE FROM undo WHERE seq > ?1", [to.cast_signed()])?;
         Ok(())
@@ -405,7 +393,7 @@ impl TierTables for CandleTable {
                 return Ok(RowPage { rows, next: last });
             }
             // Skip a damaged row, which the receiver would give a valid checksum. Its validator fetches the row later.
-            if verified(row)?.is_ok() {
+            if verify_row(row)?.is_ok() {
                 let bytes: Vec<u8> = row.get(3)?;
                 size += bytes.len();
                 rows.push(bytes);
@@ -427,21 +415,13 @@ fn replace(
     let key = params![source.venue.code(), source.symbol.as_str(), open_us.cast_signed()];
     let mut old =
         tx.prepare_cached(select!("WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3"))?;
-    let old = old.query_row(key, verified).optional()?.and_then(Result::ok);
-    let (removed, added) = (old.map(|(old, _)| old.ids()), new.map(|(_, new)| new.ids()));
-    ids::change(
-        tx,
-        ids::CURRENT,
-        source,
-        &removed.unwrap_or_default(),
-        &added.unwrap_or_default(),
-    )?;
+    let old = old.query_row(key, verify_row).optional()?.and_then(Result::ok);
+    let removed = old.map(|(old, _)| old.ids()).unwrap_or_default();
+    let added = new.map(|(_, new)| new.ids()).unwrap_or_default();
+    ids::change(tx, ids::CURRENT, source, &removed, &added)?;
     match new {
         Some((seq, row)) => insert(tx, PUT, seq, row),
-        None => {
-            let delete = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
-            tx.prepare_cached(delete)?.execute(key).map(drop)
-        }
+        None => tx.prepare_cached(DELETE)?.execute(key).map(drop),
     }
 }
 
@@ -475,15 +455,13 @@ mod tests {
     /// Builds a chain of one-row batches from `(minute, close)` pairs.
     fn chain(minutes: &[(u64, i64)]) -> Vec<(Vec<u8>, Position)> {
         let mut end = Position::START;
-        minutes
-            .iter()
-            .map(|(minute, close)| {
-                let rows = vec![row("BTC/USD", *minute, *close)];
-                let bytes = batch(token(), end, BatchKind::Data, rows).encode();
-                end = position_after(end, &bytes);
-                (bytes, end)
-            })
-            .collect()
+        let record = |(minute, close): &(u64, i64)| {
+            let rows = vec![row("BTC/USD", *minute, *close)];
+            let bytes = batch(token(), end, BatchKind::Data, rows).encode();
+            end = position_after(end, &bytes);
+            (bytes, end)
+        };
+        minutes.iter().map(record).collect()
     }
 
     fn apply(store: &mut CandleStore, records: &[(Vec<u8>, Position)]) {
@@ -531,11 +509,8 @@ mod tests {
         let (before, ids) = (store.digest().unwrap(), store.ids().unwrap());
         let proofs = Proofs::new([].into())
             .with_expired_before(cryptorun_core::types::time::WallTime(600_000));
-        let expiring = CandleBatch {
-            proofs: proofs.encode(),
-            ..batch(token(), records[2].1, BatchKind::Heartbeat, vec![])
-        };
-        let bytes = expiring.encode();
+        let heartbeat = batch(token(), records[2].1, BatchKind::Heartbeat, vec![]);
+        let bytes = CandleBatch { proofs: proofs.encode(), ..heartbeat }.encode();
         apply(&mut store, &[(bytes.clone(), position_after(records[2].1, &bytes))]);
         assert_eq!(store.newest(10).unwrap().iter().map(|it| it.close).collect::<Vec<_>>(), [7]);
         store.roll_back(3).unwrap();

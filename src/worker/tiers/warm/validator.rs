@@ -12,6 +12,7 @@ use crate::scope::validation::{CheckResults, PeerRegions, Validator};
 use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::store::StoreError;
 use crate::storage::scrub_pace::rest_after;
+use crate::tiers::context::TierContext;
 use crate::tiers::hot::HotTier;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::followed_symbols::FollowedSymbols;
@@ -21,6 +22,8 @@ use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_platform::Platform;
+use cryptorun_platform::net::ServiceError;
+use futures_util::future::join_all;
 use rows::BucketResult;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
@@ -46,14 +49,13 @@ pub struct CandleValidator {
 }
 
 impl CandleValidator {
-    pub fn new(
-        platform: Platform,
+    pub(super) fn new(
+        context: &TierContext<'_>,
         candles: CandleStoreHandle,
-        others: PeerRegions,
-        hot: Arc<HotTier>,
         followed: Arc<FollowedSymbols>,
-        results: Arc<CheckResults>,
     ) -> Self {
+        let (platform, others) = (context.platform.clone(), context.peer_replicas());
+        let (hot, results) = (Arc::clone(context.hot), Arc::clone(&context.results));
         let (unresolved, turn, suspects) = Default::default();
         Self { platform, candles, others, hot, followed, results, unresolved, turn, suspects }
     }
@@ -68,12 +70,8 @@ impl CandleValidator {
         older.extend(lock(&self.unresolved).keys());
         let mut buckets: BTreeSet<u64> = older.into_iter().rev().take(RECHECKED_MAX).collect();
         buckets.extend([newest.saturating_sub(BUCKET_US), newest]);
-        let mut checked = Vec::new();
-        for result in
-            futures_util::future::join_all(buckets.into_iter().map(|from| self.check(from))).await
-        {
-            checked.push(result?);
-        }
+        let checked = join_all(buckets.into_iter().map(|from| self.check(from))).await;
+        let checked = checked.into_iter().collect::<Result<Vec<_>, _>>()?;
         let is_compared = checked.iter().all(|it| !it.is_catching_up);
         let unequal = checked.into_iter().map(|it| it.digest).find(|it| *it != CheckResult::Pass);
         let unresolved = lock(&self.unresolved).clone();
@@ -109,12 +107,10 @@ impl Validator for CandleValidator {
     async fn validate(&self) -> bool {
         self.validate_recent().await.unwrap_or_else(|error| {
             self.results.set(Check::Schema, CheckResult::Fail(error.to_string()));
-            for check in
-                [Check::Structure, Check::Digest, Check::Recompute, Check::Cache, Check::Anomaly]
-            {
-                self.results
-                    .set(check, CheckResult::Inconclusive("the store cannot be read".to_owned()));
-            }
+            let unknown = CheckResult::Inconclusive("the store cannot be read".to_owned());
+            let rest =
+                [Check::Structure, Check::Digest, Check::Recompute, Check::Cache, Check::Anomaly];
+            rest.into_iter().for_each(|check| self.results.set(check, unknown.clone()));
             true
         })
     }
@@ -137,15 +133,15 @@ impl Validator for CandleValidator {
         self.candles.damage().found().await;
     }
 
-    async fn handle_comparison(&self, request: &[u8]) -> Result<Bytes, String> {
+    async fn handle_comparison(&self, request: &[u8]) -> Result<Bytes, ServiceError> {
         let request: rows::Request = decode(request)?;
         let answer = self.candles.query(move |store| request.execute(store)).await;
-        answer.map(|answer| encode(&answer)).map_err(|error| error.to_string())
+        answer.map(|answer| encode(&answer)).map_err(|error| ServiceError(error.to_string()))
     }
 
     async fn extend_report(&self, report: &mut ScopeReport) {
         let now = self.platform.clock.boot();
-        FollowedSymbols::refresh(&self.followed, &self.candles, self.platform.spawn.as_ref(), now);
+        self.followed.refresh(&self.candles, self.platform.spawn.as_ref(), now);
         let feeds: Vec<_> = self.hot.feeds().map(|(_, report)| report).collect();
         report.checks.extend(self.followed.checks(&feeds, now));
         if self.others.session.has_cluster_version(CHECKS_SINCE) {

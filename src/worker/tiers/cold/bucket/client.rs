@@ -73,6 +73,7 @@ impl Drop for Bucket {
 impl Bucket {
     pub fn open(settings: &BucketSettings, folder: &Path, owner: Owner) -> io::Result<Self> {
         let address = settings.address(folder);
+        let mut runtime = Builder::new_multi_thread();
         let bucket = Self {
             store: client(settings)?,
             root: address.splitn(4, '/').nth(3).unwrap_or_default().to_owned(),
@@ -80,13 +81,7 @@ impl Bucket {
             owner: format!("{:032x}\n", u128::from_be_bytes(owner.0)),
             owner_region: format!("{}\n", settings.worker_region),
             is_claimed: AtomicBool::new(false),
-            runtime: Some(
-                Builder::new_multi_thread()
-                    .worker_threads(1)
-                    .thread_name("s3")
-                    .enable_all()
-                    .build()?,
-            ),
+            runtime: Some(runtime.worker_threads(1).thread_name("s3").enable_all().build()?),
             stop: CancellationToken::new(),
         };
         match bucket.ensure_claimed(STARTUP_TIMEOUT) {
@@ -111,12 +106,8 @@ impl Bucket {
                 continue;
             }
             self.verify_claim(OWNER, &self.owner, time_limit)?;
-            if !self.put(
-                self.owner_region.clone().into(),
-                OWNER_REGION,
-                PutMode::Create,
-                time_limit,
-            )? {
+            let region = self.owner_region.clone().into();
+            if !self.put(region, OWNER_REGION, PutMode::Create, time_limit)? {
                 self.verify_claim(OWNER_REGION, &self.owner_region, time_limit)?;
             }
             self.is_claimed.store(true, Ordering::Relaxed);
@@ -199,10 +190,9 @@ impl Bucket {
         time_limit: Duration,
     ) -> io::Result<Vec<u8>> {
         let (store, key) = (self.store.clone(), self.key(name));
-        let how = GetOptions { range, ..GetOptions::default() };
-        let mut body = self
-            .run_request(time_limit, async move { store.get_opts(&key, how).await })?
-            .into_stream();
+        let options = GetOptions { range, ..GetOptions::default() };
+        let request = async move { store.get_opts(&key, options).await };
+        let mut body = self.run_request(time_limit, request)?.into_stream();
         // The timeout applies to each chunk, so that a slow link is not mistaken for a stalled one.
         let mut bytes = Vec::new();
         loop {
@@ -241,10 +231,8 @@ impl Bucket {
             if part.is_empty() {
                 return Ok(());
             }
-            self.run_request(
-                REQUEST_TIMEOUT + upload_time(part.len()),
-                upload.put_part(part.into()),
-            )?;
+            let time_limit = REQUEST_TIMEOUT + upload_time(part.len());
+            self.run_request(time_limit, upload.put_part(part.into()))?;
         };
         let sent: io::Result<()> = send();
         let ended = self.run_request(REQUEST_TIMEOUT, async move {
@@ -296,11 +284,8 @@ impl Storage for Bucket {
         let listed = self.run_request(LIST_TIMEOUT, list)?.into_iter().filter_map(|object| {
             let name = object.location.as_ref().strip_prefix(&self.root)?.strip_prefix('/')?;
             let at = u64::try_from(object.last_modified.timestamp_millis()).unwrap_or_default();
-            Some(ObjectInfo {
-                name: name.to_owned(),
-                bytes: object.size,
-                modified_at: WallTime(at),
-            })
+            let (name, modified_at) = (name.to_owned(), WallTime(at));
+            Some(ObjectInfo { name, bytes: object.size, modified_at })
         });
         Ok(listed.collect())
     }
@@ -315,10 +300,8 @@ impl Storage for Bucket {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let (store, key) = self.object(name)?;
-        none_if_not_found(
-            self.run_request(REQUEST_TIMEOUT, async move { store.delete(&key).await }),
-        )
-        .map(drop)
+        let deleted = self.run_request(REQUEST_TIMEOUT, async move { store.delete(&key).await });
+        none_if_not_found(deleted).map(drop)
     }
 
     fn close(&self) {

@@ -5,8 +5,7 @@ mod fake_store;
 use super::{BucketCredentials, BucketSettings};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::storage::PART_BYTES;
-use cryptorun_archive::version::DataFile;
-use cryptorun_core::types::position::Hash;
+use crate::tiers::cold::tests::data_file;
 use cryptorun_platform::segments::Owner;
 use fake_store::{Behaviour, FakeStore};
 use std::io::{self, BufRead, BufReader, Write};
@@ -36,12 +35,8 @@ fn serve() -> Server {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let mut command = Command::new("moto_server");
     command.args(["--host", "127.0.0.1", "--port", &port.to_string()]);
-    let child = command
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("moto_server is on the PATH");
-    let mut server = Server { child, port };
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+    let mut server = Server { child: command.spawn().expect("moto_server is on the PATH"), port };
     let mut stream = loop {
         match TcpStream::connect(("127.0.0.1", port)) {
             Ok(stream) => break stream,
@@ -97,19 +92,10 @@ fn multipart_files_round_trip_and_other_workers_are_rejected() {
     // Test a size slightly over two upload parts, and exactly two parts.
     for len in [(16 << 20) + 5, 16 << 20] {
         let bytes: Vec<u8> = (0..len).map(|at: u32| (at / 3) as u8).collect();
-        let file = DataFile {
-            date: "2026-01-10".to_owned(),
-            hash: Hash::of(&bytes),
-            bytes: bytes.len() as u64,
-            rows: 1,
-            first_us: 1,
-            last_us: 2,
-            ..DataFile::default()
-        };
+        let file = data_file(&bytes);
         folder.put("trades", &file, &bytes).unwrap();
-        assert!(
-            folder.has("trades", &file).unwrap() && folder.verify_file("trades", &file).unwrap()
-        );
+        assert!(folder.has("trades", &file).unwrap());
+        assert!(folder.verify_file("trades", &file).unwrap());
         folder.put("trades", &file, &bytes).unwrap();
         let end = folder.read("trades", &file.path(), file.bytes - 2, 9).unwrap();
         assert_eq!(end, bytes[bytes.len() - 2..]);
@@ -135,9 +121,7 @@ fn unresponsive_store_returns_errors_and_does_not_block_close() {
     // This listener never accepts, so requests to it hang.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let folder = open(&dir, silent.local_addr().unwrap().port(), OWN).unwrap();
-    let (date, hash) = ("2026-01-10".to_owned(), Hash::of(b"x"));
-    let file =
-        DataFile { date, hash, bytes: 1, rows: 1, first_us: 1, last_us: 2, ..DataFile::default() };
+    let file = data_file(b"x");
     thread::scope(|scope| {
         let request = scope.spawn(|| folder.has("trades", &file));
         folder.close();
@@ -169,11 +153,8 @@ fn a_worker_with_the_same_name_in_another_region_is_refused() {
     let error = namesake.open(Path::new("cold-global"), OWN).err().unwrap().to_string();
     assert!(error.contains("another worker"), "{error}");
     open(&dir, store.port, OWN).unwrap();
-    assert_eq!(
-        store.objects.lock().unwrap()[owner].body,
-        claim.as_bytes(),
-        "a rollback still opens it"
-    );
+    let stored = store.objects.lock().unwrap()[owner].body.clone();
+    assert_eq!(stored, claim.as_bytes(), "a rollback still opens it");
 }
 
 #[test]

@@ -14,7 +14,6 @@ use crate::storage::fenced_log::sqlite::RECORD_RETENTION;
 use crate::storage::fenced_log::store::{Store as _, StoreError};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::last_replicated_seq;
-use crate::tiers::cold::versions::decode_record_entries;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
@@ -32,13 +31,8 @@ impl TableReplica {
     pub(in crate::tiers::cold) async fn clean(&self) -> Result<(), ReplicaError> {
         let Some(seq) = self.last_seq_in_all_members().await? else { return Ok(()) };
         // Keep the files of forks, which are needed to merge them.
-        let records = self.sink.fork_records().await;
-        let forked = records.iter().filter_map(|record| decode_record_entries(record).ok());
-        let forked: BTreeSet<String> = forked
-            .flat_map(|(_, entries)| entries)
-            .flat_map(|entry| entry.version.files)
-            .map(|file| file.path())
-            .collect();
+        let forked = self.forked_versions().await.into_iter().flat_map(|entry| entry.version.files);
+        let forked: BTreeSet<String> = forked.map(|file| file.path()).collect();
         for table in self.copier.versions.run_query(|store| store.tables()).await? {
             self.clean_table(&table, seq, &forked).await?;
         }
@@ -51,37 +45,32 @@ impl TableReplica {
         seq: u64,
         forked: &BTreeSet<String>,
     ) -> Result<(), ReplicaError> {
-        let (of, now) = (table.to_owned(), self.clock.wall());
-        let needed = self.copier.versions.run_query(move |store| {
-            let Some(last) = store.last_up_to_seq(&of, seq)? else { return Ok(None) };
+        let now = self.clock.wall();
+        let needed = self.copier.query_table(table, move |store, table| {
+            let Some(last) = store.last_up_to_seq(table, seq)? else { return Ok(None) };
             let now = last.version.at.min(now);
             let reach = store.retained_range(&last, now)?;
-            store.verify_files(&of)?;
-            Ok(Some((now, reach, store.files(&of, reach.since)?)))
+            store.verify_files(table)?;
+            Ok(Some((now, reach, store.files(table, reach.since)?)))
         });
         let Some((now, reach, files)) = needed.await? else { return Ok(()) };
         let mut needed: BTreeSet<String> = files.iter().map(|kept| kept.file.path()).collect();
         needed.extend(forked.iter().cloned());
 
         let before = WallTime(now.0.saturating_sub(millis(MIN_FILE_AGE))).max(reach.since);
-        let (of, count) = (table.to_owned(), needed.len());
-        let old = move |folder: &Folder| folder.unreferenced_files(&of, &needed, before);
-        let old = self.copier.in_folder(old).await?;
-        let of = table.to_owned();
-        let (replaced, strays) = self
-            .copier
-            .versions
-            .run_query(move |store| {
-                let (mut replaced, mut strays) = (Vec::new(), Vec::new());
-                for file in old {
-                    let is_known = store.is_referenced(&of, &file)?;
-                    if is_known { &mut replaced } else { &mut strays }.push(file);
-                }
-                Ok((replaced, strays))
-            })
-            .await?;
-        let scope = self.sink.scope();
-        let mut unneeded = replaced;
+        let count = needed.len();
+        let old =
+            move |folder: &Folder, table: &str| folder.unreferenced_files(table, &needed, before);
+        let old = self.copier.in_table(table, old).await?;
+        let sorted = self.copier.query_table(table, move |store, table| {
+            let (mut replaced, mut strays) = (Vec::new(), Vec::new());
+            for file in old {
+                if store.is_referenced(table, &file)? { &mut replaced } else { &mut strays }
+                    .push(file);
+            }
+            Ok((replaced, strays))
+        });
+        let ((mut unneeded, strays), scope) = (sorted.await?, self.sink.scope());
         if strays.len() > STRAYS_MAX.max(count / 2) {
             let strays = strays.len();
             tracing::warn!(%scope, table, strays, "too many unreferenced files; not deleting them");
@@ -92,12 +81,12 @@ impl TableReplica {
             let _one = self.publish_lock.lock().await;
             self.ensure_checkpoint(table, reach.first, false).await?;
         }
-        let (of, files) = (table.to_owned(), unneeded.len());
-        let remove = move |folder: &Folder| {
-            unneeded.iter().try_for_each(|file: &DataFile| folder.remove(&of, file))?;
-            folder.prune_log(&of, reach.first)
+        let files = unneeded.len();
+        let remove = move |folder: &Folder, table: &str| {
+            unneeded.iter().try_for_each(|file: &DataFile| folder.remove(table, file))?;
+            folder.prune_log(table, reach.first)
         };
-        let entries = self.copier.in_folder(remove).await?;
+        let entries = self.copier.in_table(table, remove).await?;
         if files + entries > 0 {
             tracing::info!(%scope, table, files, entries, "cleaned up");
         }
@@ -114,11 +103,9 @@ impl TableReplica {
             let regions = &self.copier.regions;
             let answer =
                 regions.call(&scope, region, POSITION, request, POSITION_REQUEST_TIMEOUT).await;
-            let Some(end) =
-                answer.ok().and_then(|body| Some(protocol::decode_response(&body).ok()?.0.end))
-            else {
-                return Ok(None);
-            };
+            let end =
+                answer.ok().and_then(|body| Some(protocol::decode_response(&body).ok()?.0.end));
+            let Some(end) = end else { return Ok(None) };
             let known = self.copier.versions.run_query(move |store| store.hash_at(end.seq)).await?;
             if end.seq > 0 && known != Some(end.hash) {
                 return Ok(None); // The peer is ahead, or on a fork that will be rolled back.

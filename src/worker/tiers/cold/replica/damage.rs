@@ -1,10 +1,11 @@
 //! Tracks damaged or missing history files and their repair, for logs, metrics and the integrity SLO.
 
+use crate::lock;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -39,19 +40,13 @@ pub struct DamageTotals {
 impl DamageLog {
     pub fn new(scope: ScopeId, clock: Arc<dyn Clock>, scan_interval: Duration) -> Self {
         let (state, changed, rescan) = Default::default();
-        Self {
-            scope,
-            clock,
-            counted_for: scan_interval.saturating_mul(SLO_WINDOW_SCANS),
-            state,
-            changed,
-            rescan,
-        }
+        let counted_for = scan_interval.saturating_mul(SLO_WINDOW_SCANS);
+        Self { scope, clock, counted_for, state, changed, rescan }
     }
 
     /// Records a damaged file. A file that is already awaiting repair is not logged or counted again.
     pub fn record_damage(&self, table: &str, file: &DataFile) {
-        let (mut state, path) = (self.state(), file.path());
+        let (mut state, path) = (lock(&self.state), file.path());
         let known =
             state.files.insert((table.to_owned(), path.clone()), (self.clock.boot(), false));
         if known.is_none_or(|(_, is_repaired)| is_repaired) {
@@ -64,7 +59,7 @@ impl DamageLog {
 
     /// Marks a file as repaired. Returns whether it was awaiting repair.
     pub fn record_repair(&self, table: &str, file: &DataFile) -> bool {
-        let (mut state, path) = (self.state(), file.path());
+        let (mut state, path) = (lock(&self.state), file.path());
         let known = state.files.get_mut(&(table.to_owned(), path.clone()));
         let is_repair = known.is_some_and(|(_, is_repaired)| !std::mem::replace(is_repaired, true));
         if is_repair {
@@ -76,18 +71,18 @@ impl DamageLog {
 
     /// Returns how many files of a table were recently found damaged.
     pub fn recent(&self, table: &str) -> u64 {
-        let (mut state, now) = (self.state(), self.clock.boot());
+        let (mut state, now) = (lock(&self.state), self.clock.boot());
         state.files.retain(|_, (at, _)| now - *at < self.counted_for);
         state.files.keys().filter(|(of, _)| of == table).count() as u64
     }
 
     pub fn totals(&self) -> DamageTotals {
-        self.state().totals
+        lock(&self.state).totals
     }
 
     /// Returns a description of damage found since the last call.
     pub fn take_unreported(&self) -> Option<String> {
-        self.state().unreported.take()
+        lock(&self.state).unreported.take()
     }
 
     /// Waits until new damage is found.
@@ -102,9 +97,5 @@ impl DamageLog {
 
     pub(super) async fn rescan_wanted(&self) {
         self.rescan.notified().await;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

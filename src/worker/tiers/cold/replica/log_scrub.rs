@@ -4,16 +4,18 @@
 //! version is newer than this worker's state, and is left unchanged.
 
 use super::{ReplicaError, TableReplica};
+use crate::lock;
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::rest_after;
 use crate::tiers::cold::checkpoints::{self, LogListing};
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::versions::VersionEntry;
+use crate::tiers::cold::versions::{VersionEntry, VersionStore};
 use cryptorun_archive::version::Version;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 /// Interval between scrubs of a local log's newest entries. Buckets charge for requests, so they use `cold.sync_every`.
@@ -35,13 +37,10 @@ impl TableReplica {
     pub(super) async fn keep_scrubbing_logs(&self) {
         let parts = [StoredPart::TableLog, StoredPart::Checkpoint];
         let is_local = self.copier.folder.is_local();
+        let interval =
+            if is_local { FOLDER_INTERVAL.min(self.scan_interval) } else { self.scan_interval };
         loop {
-            tokio::time::sleep(if is_local {
-                FOLDER_INTERVAL.min(self.scan_interval)
-            } else {
-                self.scan_interval
-            })
-            .await;
+            tokio::time::sleep(interval).await;
             let is_damaged = parts.iter().any(|part| self.sink.findings().damage(*part).is_some());
             if !is_local && !is_damaged {
                 continue; // For a bucket, the periodic scan already scrubs the log.
@@ -60,7 +59,7 @@ impl TableReplica {
 
     /// Verifies and repairs the logs of all tables.
     pub async fn scrub_logs(&self, depth: LogDepth) -> Result<(), ReplicaError> {
-        let tables: Vec<String> = self.inventories().keys().cloned().collect();
+        let tables: Vec<String> = lock(&self.inventories).keys().cloned().collect();
         for table in tables {
             self.scrub_log(&table, depth).await?;
         }
@@ -90,7 +89,7 @@ impl TableReplica {
         for numbers in suspects.rchunks(checkpoints::CHECKPOINT_INTERVAL as usize) {
             self.paced(depth, self.restore_entries(table, numbers, shown)).await?;
         }
-        self.skipped().remove(table);
+        lock(&self.skipped).remove(table);
 
         let mut numbers: BTreeSet<u64> = checkpoints::last(shown).into_iter().collect();
         if depth != LogDepth::Newest {
@@ -99,7 +98,7 @@ impl TableReplica {
             let is_kept = |(of, number): &(String, u64)| {
                 of != table || *number >= shown || numbers.contains(number)
             };
-            self.checkpoints().retain(|key, _| is_kept(key));
+            lock(&self.checkpoints).retain(|key, _| is_kept(key));
         }
         for number in numbers.into_iter().rev() {
             self.paced(depth, self.restore_checkpoint(table, number, shown)).await?;
@@ -123,17 +122,13 @@ impl TableReplica {
     }
 
     /// Returns the range of versions below `shown` whose log entries must exist.
-    async fn retained(
-        &self,
-        table: &str,
-        shown: u64,
-    ) -> Result<std::ops::Range<u64>, ReplicaError> {
-        let of = table.to_owned();
-        let first = self.copier.versions.run_query(move |store| match store.last(&of)? {
+    async fn retained(&self, table: &str, shown: u64) -> Result<Range<u64>, ReplicaError> {
+        let first = self.copier.query_table(table, |store, table| match store.last(table)? {
             Some(last) => Ok(store.retained_range(&last, last.version.at)?.first),
             None => Ok(0),
         });
-        Ok(first.await?..shown.min(self.inventories().get(table).map_or(0, |seen| seen.versions)))
+        Ok(first.await?
+            ..shown.min(lock(&self.inventories).get(table).map_or(0, |seen| seen.versions)))
     }
 
     async fn restore_entries(
@@ -147,7 +142,7 @@ impl TableReplica {
             entries.extend(self.version(table, *number).await?);
         }
         let (findings, skipped) =
-            (self.sink.findings().clone(), self.skipped().get(table).copied().unwrap_or(0));
+            (self.sink.findings().clone(), lock(&self.skipped).get(table).copied().unwrap_or(0));
         let restore = move |folder: &Folder| {
             for entry in folder.filter_out(entries, |entry| folder.is_published(entry))? {
                 // Entries that a lagging region skipped to publish the newest versions first are not damage.
@@ -173,15 +168,13 @@ impl TableReplica {
         shown: u64,
     ) -> Result<(), ReplicaError> {
         let retained = self.retained(table, shown).await?;
-        let shown = self.inventories().get(table).map_or(0, |seen| seen.versions);
+        let shown = lock(&self.inventories).get(table).map_or(0, |seen| seen.versions);
         // An optional checkpoint may have been deleted since it was listed.
-        let (of, is_wanted) = (
-            table.to_owned(),
-            checkpoints::required_versions(retained.start, shown).contains(&number),
-        );
-        let exists =
-            move |folder: &Folder| Ok(is_wanted || folder.checkpoint(&of, number)?.is_some());
-        if retained.contains(&number) && self.copier.in_folder(exists).await? {
+        let is_wanted = checkpoints::required_versions(retained.start, shown).contains(&number);
+        let exists = move |folder: &Folder, table: &str| {
+            Ok(is_wanted || folder.checkpoint(table, number)?.is_some())
+        };
+        if retained.contains(&number) && self.copier.in_table(table, exists).await? {
             self.ensure_checkpoint(table, number, checkpoints::last(shown) == Some(number)).await?;
         }
         Ok(())
@@ -194,22 +187,20 @@ impl TableReplica {
         table: &str,
         listing: &LogListing,
     ) -> Result<Option<u64>, ReplicaError> {
-        let of = table.to_owned();
-        let last = self.copier.versions.run_query(move |store| store.last(&of)).await?;
-        let Some(seen) = self.inventories().get(table).map(|seen| seen.versions) else {
+        let count = self.copier.query_table(table, VersionStore::version_count).await?;
+        let Some(seen) = lock(&self.inventories).get(table).map(|seen| seen.versions) else {
             return Ok(None);
         };
-        let shown = seen.min(last.map_or(0, |last| last.version.number + 1));
+        let shown = seen.min(count);
         let before = match shown.checked_sub(1) {
             Some(number) => self.version(table, number).await?,
             None => None,
         };
         let has_strays = listing.strays(shown).next().is_some();
-        let (of, listing, findings) =
-            (table.to_owned(), listing.clone(), self.sink.findings().clone());
-        let remove = move |folder: &Folder| {
+        let (listing, findings) = (listing.clone(), self.sink.findings().clone());
+        let remove = move |folder: &Folder, table: &str| {
             for (number, _) in listing.entries.range(shown..).take(UNKNOWN_READ_MAX) {
-                if continues_log(folder, &of, *number, before.as_ref())? {
+                if continues_log(folder, table, *number, before.as_ref())? {
                     return Ok(false);
                 }
             }
@@ -222,10 +213,12 @@ impl TableReplica {
             }
             Ok(true)
         };
-        if !self.copier.in_folder(remove).await? {
+        if !self.copier.in_table(table, remove).await? {
             return Ok(None);
         }
-        if let Some(seen) = self.inventories().get_mut(table).filter(|seen| seen.versions > shown) {
+        if let Some(seen) =
+            lock(&self.inventories).get_mut(table).filter(|seen| seen.versions > shown)
+        {
             (seen.versions, seen.ahead, seen.at) = (shown, 0, WallTime::default());
         }
         // A stray entry may have blocked the publication of a version.

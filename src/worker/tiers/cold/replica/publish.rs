@@ -2,11 +2,13 @@
 //! is.
 
 use super::{FETCH_BATCH_BYTES, Inventory, ReplicaError, TableReplica};
+use crate::lock;
+use crate::storage::fenced_log::store::StoreError;
 use crate::storage::findings::StoredPart;
 use crate::tiers::cold::checkpoints::{self, checkpoint_name, pointer_name};
 use crate::tiers::cold::copier::{CopyError, MissingFile};
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::versions::{VersionEntry, decode_record_entries};
+use crate::tiers::cold::versions::{VersionEntry, VersionStore, decode_record_entries};
 use crate::tiers::cold::{TABLES, last_replicated_seq};
 use bytes::Bytes;
 use cryptorun_archive::checkpoint;
@@ -31,50 +33,45 @@ impl TableReplica {
         let mut has_read_folder = self.publish_lock.lock().await;
         let (upto, mut has_gaps) = (last_replicated_seq(&self.sink, &self.session), false);
         // A fork can remove all of a table's versions from the store while they are still published.
-        let mut tables: BTreeSet<String> = self.inventories().keys().cloned().collect();
+        let mut tables: BTreeSet<String> = lock(&self.inventories).keys().cloned().collect();
         tables.extend(self.copier.versions.run_query(|store| store.tables()).await?);
         if !*has_read_folder {
             tables.extend(self.versions_ahead().await?.into_keys().map(str::to_owned));
         }
         for table in tables {
-            let of = table.clone();
-            let ends = self.copier.versions.run_query(move |store| {
-                Ok((
-                    store.last(&of)?,
-                    store.last_up_to_seq(&of, upto)?.map(|last| last.version.number),
-                ))
+            let ends = self.copier.query_table(&table, move |store, table| {
+                Ok((store.version_count(table)?, store.last_up_to_seq(table, upto)?))
             });
-            let (last, settled) = ends.await?;
-            let count = last.map_or(0, |last| last.version.number + 1);
-            let (known, of) =
-                (self.inventories().get(&table).map(|seen| seen.versions), table.clone());
+            let (count, settled) = ends.await?;
+            let known = lock(&self.inventories).get(&table).map(|seen| seen.versions);
+            let published =
+                move |folder: &Folder, table: &str| folder.published_count(table, count);
             let mut shown = match known {
                 Some(shown) => shown,
-                None => {
-                    self.copier.in_folder(move |folder| folder.published_count(&of, count)).await?
-                }
+                None => self.copier.in_table(&table, published).await?,
             };
             while shown > count && self.was_rolled_back(&table, shown - 1).await {
                 let (of, number) = (table.clone(), shown - 1);
                 self.copier.in_folder(move |folder| folder.unpublish(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
                 shown = number;
-                self.checkpoints().retain(|(of, _), _| *of != table);
-                self.inventories().entry(table.clone()).or_default().verified_chain = None;
+                lock(&self.checkpoints).retain(|(of, _), _| *of != table);
+                lock(&self.inventories).entry(table.clone()).or_default().verified_chain = None;
             }
             self.set_ahead(&table, shown.saturating_sub(count));
-            let done = match settled.filter(|last| *last >= shown) {
+            let done = match settled.map(|last| last.version.number).filter(|last| *last >= shown) {
                 Some(last) => self.publish_new(&table, &mut shown, last, upto).await,
                 None => Ok(false),
             };
-            let is_uncounted =
-                self.inventories().get(&table).is_some_and(|seen| seen.at == WallTime::default());
+            let is_uncounted = lock(&self.inventories)
+                .get(&table)
+                .is_some_and(|seen| seen.at == WallTime::default());
             if known != Some(shown) || is_uncounted {
                 self.update_totals(&table, shown).await?;
             }
             has_gaps |= done?;
             if let Some(number) = checkpoints::last(shown) {
-                let known = self.checkpoints().get(&(table.clone(), number)).cloned();
+                let known = lock(&self.checkpoints).get(&(table.clone(), number)).cloned();
                 if known.is_none_or(|known| known.pointer.is_none()) {
                     self.ensure_checkpoint(&table, number, true).await?;
                 }
@@ -87,19 +84,21 @@ impl TableReplica {
     /// Returns whether a version was rolled back into a fork. Any other published version that the store lacks is newer
     /// than this worker's state, and stays published.
     async fn was_rolled_back(&self, table: &str, number: u64) -> bool {
-        let forked = self
-            .sink
-            .fork_records()
+        self.forked_versions()
             .await
-            .into_iter()
-            .filter_map(|record| decode_record_entries(&record).ok());
-        forked
-            .flat_map(|(_, entries)| entries)
+            .iter()
             .any(|it| it.table == table && it.version.number == number)
     }
 
+    /// Returns the versions that were rolled back into this region's forks.
+    pub(super) async fn forked_versions(&self) -> Vec<VersionEntry> {
+        let records = self.sink.fork_records().await;
+        let decoded = records.iter().filter_map(|record| decode_record_entries(record).ok());
+        decoded.flat_map(|(_, entries)| entries).collect()
+    }
+
     fn set_ahead(&self, table: &str, versions: u64) {
-        let mut seen = self.inventories();
+        let mut seen = lock(&self.inventories);
         if versions > 0 || seen.contains_key(table) {
             let before =
                 std::mem::replace(&mut seen.entry(table.to_owned()).or_default().ahead, versions);
@@ -114,8 +113,7 @@ impl TableReplica {
     pub async fn versions_ahead(&self) -> Result<BTreeMap<&'static str, Range<u64>>, ReplicaError> {
         let mut ahead = BTreeMap::new();
         for table in TABLES {
-            let last = self.copier.versions.run_query(move |store| store.last(table)).await?;
-            let known = last.map_or(0, |last| last.version.number + 1);
+            let known = self.copier.query_table(table, VersionStore::version_count).await?;
             let shown =
                 self.copier.in_folder(move |folder| folder.published_count(table, known)).await?;
             ahead.extend((shown > known).then_some((table, known..shown)));
@@ -131,8 +129,8 @@ impl TableReplica {
                 versions.rev().try_for_each(|number| folder.unpublish(table, number))
             };
             self.copier.in_folder(hide).await?;
-            self.inventories().remove(table);
-            self.checkpoints().retain(|(of, _), _| of != table);
+            lock(&self.inventories).remove(table);
+            lock(&self.checkpoints).retain(|(of, _), _| of != table);
         }
         drop(one);
         self.publish().await.map(drop)
@@ -156,7 +154,7 @@ impl TableReplica {
             let files = files.map(|(file, _)| MissingFile::new(table, file)).collect();
             self.copier.fetch_missing(files, None).await?;
             self.ensure_checkpoint(table, number, true).await?;
-            self.skipped().insert(table.to_owned(), number);
+            lock(&self.skipped).insert(table.to_owned(), number);
             self.copier.in_folder(move |folder| folder.publish(&entry)).await?;
             (*shown, has_gaps) = (number + 1, true);
         }
@@ -167,11 +165,8 @@ impl TableReplica {
             }
             let (mut ready, mut files, mut bytes) = (Vec::new(), Vec::new(), 0);
             for entry in page {
-                let (entry, needed) = self
-                    .copier
-                    .versions
-                    .run_query(move |store| store.needed_files(&entry).map(|files| (entry, files)))
-                    .await?;
+                let read = move |store: &mut VersionStore| Ok((store.needed_files(&entry)?, entry));
+                let (needed, entry) = self.copier.versions.run_query(read).await?;
                 bytes += needed.iter().map(|file| file.bytes).sum::<u64>();
                 files.extend(needed.into_iter().map(|file| MissingFile::new(table, file)));
                 ready.push(entry);
@@ -193,10 +188,9 @@ impl TableReplica {
         files: Vec<MissingFile>,
     ) -> Result<(), ReplicaError> {
         let missing = self.copier.fetch_missing(files, None).await.err();
-        let lacks = |entry: &VersionEntry| {
-            let lacking = missing.iter().flat_map(|CopyError(missing)| missing);
-            lacking.into_iter().any(|it| entry.version.files.contains(&it.file))
-        };
+        let lacking = || missing.iter().flat_map(|CopyError(missing)| missing);
+        let lacks =
+            |entry: &VersionEntry| lacking().any(|it| entry.version.files.contains(&it.file));
         for entry in entries.into_iter().take_while(|entry| !lacks(entry)) {
             let number = entry.version.number;
             self.copier.in_folder(move |folder| folder.publish(&entry)).await?;
@@ -214,7 +208,7 @@ impl TableReplica {
             (now.head, now.at) = (last.head(), last.version.at);
             self.files_of(&last).await?.iter().for_each(|(file, _)| now.add(file));
         }
-        let mut seen = self.inventories();
+        let mut seen = lock(&self.inventories);
         let seen = seen.entry(table.to_owned()).or_default();
         let Inventory { versions, head, at, files, rows, bytes, .. } = now;
         (seen.versions, seen.head, seen.at) = (versions, head, at);
@@ -226,7 +220,7 @@ impl TableReplica {
     async fn files_of(
         &self,
         entry: &VersionEntry,
-    ) -> Result<Vec<(DataFile, WallTime)>, ReplicaError> {
+    ) -> Result<Vec<(DataFile, WallTime)>, StoreError> {
         let (table, at) = (entry.table.clone(), entry.version.at);
         let files = self.copier.versions.run_query(move |store| store.files(&table, at)).await?;
         let files = files.into_iter().filter(|kept| kept.is_live_at(at));
@@ -245,7 +239,7 @@ impl TableReplica {
             Ok((folder.checkpoint(&of, number)?, if is_last { folder.pointer(&of)? } else { None }))
         };
         let (found, found_pointer) = self.copier.in_folder(read).await?;
-        let (known, found) = (self.checkpoints().get(&key).cloned(), found.map(Bytes::from));
+        let (known, found) = (lock(&self.checkpoints).get(&key).cloned(), found.map(Bytes::from));
         let is_intact = |known: &WrittenCheckpoint| {
             found.as_ref().is_some_and(|found| Hash::of(found) == known.hash)
                 && (!is_last || known.pointer.is_some() && known.pointer == found_pointer)
@@ -263,17 +257,13 @@ impl TableReplica {
             (None, None) => false,
         };
         // A pointer to an older checkpoint is not damage: the worker may have crashed before updating it.
+        let is_wrong = |found: &Vec<u8>| {
+            *found != pointer && checkpoint::parse_pointer(found).is_none_or(|(at, _)| at >= number)
+        };
         let is_pointer_damaged = is_last
             && match known.and_then(|known| known.pointer) {
                 Some(written) => Some(written) != found_pointer,
-                None => {
-                    is_equal
-                        && found_pointer.as_ref().is_some_and(|found| {
-                            *found != pointer
-                                && checkpoint::parse_pointer(found)
-                                    .is_none_or(|(of, _)| of >= number)
-                        })
-                }
+                None => is_equal && found_pointer.as_ref().is_some_and(is_wrong),
             };
         let damaged = is_damaged.then(|| checkpoint_name(table, number));
         let damaged = damaged.or(is_pointer_damaged.then(|| pointer_name(table)));
@@ -283,18 +273,17 @@ impl TableReplica {
         }
         let written =
             WrittenCheckpoint { hash: Hash::of(&bytes), pointer: is_last.then(|| pointer.clone()) };
-        let of = table.to_owned();
-        let write = move |folder: &Folder| {
+        let write = move |folder: &Folder, table: &str| {
             if !is_equal {
-                folder.put_checkpoint(&of, number, &bytes)?;
+                folder.put_checkpoint(table, number, &bytes)?;
             }
             match is_last && found_pointer.is_none_or(|found| found != pointer) {
-                true => folder.put_checkpoint_pointer(&of, number, &pointer),
+                true => folder.put_checkpoint_pointer(table, number, &pointer),
                 false => Ok(()),
             }
         };
-        self.copier.in_folder(write).await?;
-        self.checkpoints().insert(key, written);
+        self.copier.in_table(table, write).await?;
+        lock(&self.checkpoints).insert(key, written);
         if damaged.is_some() {
             self.sink.findings().repaired(StoredPart::Checkpoint, "written again from the store");
         }
@@ -317,26 +306,18 @@ impl TableReplica {
         number: u64,
     ) -> Result<Option<(Vec<u8>, Vec<u8>)>, ReplicaError> {
         let Some(entry) = self.version(table, number).await? else { return Ok(None) };
-        let of = table.to_owned();
-        self.copier.versions.run_query(move |store| store.verify_files(&of)).await?;
-        let (files, at, of) = (self.files_of(&entry).await?, entry.version.at, table.to_owned());
-        let metadata = self
-            .copier
-            .versions
-            .run_query(move |store| Ok(store.settings(&of, at)?.zip(store.schema(&of, at)?)));
+        self.copier.query_table(table, VersionStore::verify_files).await?;
+        let (files, at) = (self.files_of(&entry).await?, entry.version.at);
+        let metadata = self.copier.query_table(table, move |store, table| {
+            Ok(store.settings(table, at)?.zip(store.schema(table, at)?))
+        });
         let Some((settings, schema)) = metadata.await? else { return Ok(None) };
-        let (of, since) = (
-            table.to_owned(),
-            WallTime(at.0.saturating_sub(settings.retention_s.saturating_mul(1000))),
-        );
-        let kept = self.copier.versions.run_query(move |store| store.files(&of, since)).await?;
+        let since = WallTime(at.0.saturating_sub(settings.retention_s.saturating_mul(1000)));
+        let kept = self.copier.query_table(table, move |store, table| store.files(table, since));
         let live: BTreeSet<&DataFile> = files.iter().map(|(file, _)| file).collect();
-        let removed = kept
-            .into_iter()
-            .filter_map(|it| Some((it.file, it.until.filter(|until| *until <= at)?)));
-        let removed: BTreeMap<DataFile, WallTime> =
-            removed.filter(|(file, _)| !live.contains(file)).collect();
-        let removed: Vec<_> = removed.into_iter().collect();
+        let removed = kept.await?.into_iter().filter(|it| !live.contains(&it.file));
+        let removed = removed.filter_map(|it| Some((it.file, it.until.filter(|end| *end <= at)?)));
+        let removed = Vec::from_iter(removed.collect::<BTreeMap<DataFile, WallTime>>());
         let bytes = checkpoint::write(table, settings, &schema, &files, &removed)?;
         let pointer = checkpoint::pointer(number, &bytes, files.len(), removed.len());
         Ok(Some((bytes, pointer)))

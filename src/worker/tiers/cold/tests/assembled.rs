@@ -1,5 +1,6 @@
 //! Cold tier tests on fully assembled workers.
 
+use super::imports::{batch, group_with_ids};
 use crate::app::assembly::testkit::{EAST, EU, TestWorkers, WEST, cold};
 use crate::app::run::WorkerError;
 use crate::tiers::cold::import::{BatchImportError, ImportJob};
@@ -17,35 +18,24 @@ async fn scrub_finds_flipped_bit_and_counts_it_against_the_slo() {
     let lab = TestWorkers::three([BTC; 3]);
     lab.run(70, &[BTC]).await;
     let west = lab.site(WEST);
-    let oldest = west
-        .tables()
-        .copier
-        .versions
-        .run_query(|store| store.live_files("trades"))
-        .await
-        .unwrap()
-        .remove(0);
-    let path = PathBuf::from(format!("cold-global/trades/{}", oldest.file.path()));
+    let oldest = west.tables().copier.live_files("trades").await.unwrap().remove(0);
+    let path = PathBuf::from(format!("cold-global/trades/{}", oldest.path()));
     let mut bytes = west.disk.read(&path).unwrap();
     bytes[100] ^= 1;
     disk::replace(&west.disk, &path, &bytes).unwrap();
     lab.run(20, &[]).await;
     lab.assert_matches_venue(BTC).await;
     assert_eq!(west.tables().damage.totals(), DamageTotals { damaged: 1, repaired: 1 });
-    assert_eq!(
-        (lab.errors(WEST, "corrupt"), lab.check(WEST, &cold(), Check::Files)),
-        (1, CheckResult::Pass)
-    );
+    assert_eq!(lab.errors(WEST, "corrupt"), 1);
+    assert_eq!(lab.check(WEST, &cold(), Check::Files), CheckResult::Pass);
     let integrity = || {
         let samples = west.shared.service_levels.sample(&west.shared);
         samples.into_iter().find(|it| it.objective == Objective::Integrity).unwrap()
     };
     assert!(integrity().value > Some(0) && integrity().breached_for.is_some());
     lab.run(125, &[]).await;
-    assert_eq!(
-        (integrity().value, integrity().last_recovery.map(|it| it.0 / 10_000)),
-        (Some(0), Some(12))
-    );
+    assert_eq!(integrity().value, Some(0));
+    assert_eq!(integrity().last_recovery.map(|it| it.0 / 10_000), Some(12));
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,10 +48,8 @@ async fn holder_without_followers_publishes_nothing_and_rejects_imports() {
     let shown = east.tables().inventory()["trades"].rows;
     lab.run(12, &[BTC]).await;
     assert_eq!(east.tables().inventory()["trades"].rows, shown);
-    let (sink, work) = (
-        &east.handle(&cold()).sink,
-        ImportJob::Batch(super::imports::batch(1, super::imports::group_with_ids(1..9))),
-    );
+    let (sink, work) =
+        (&east.handle(&cold()).sink, ImportJob::Batch(batch(1, group_with_ids(1..9))));
     let imported =
         east.tables().copier.submit(sink, &east.shared.session, work, async || Ok(())).await;
     assert!(matches!(imported, Err(BatchImportError::NotReplicated)), "{imported:?}");
@@ -76,23 +64,14 @@ async fn an_import_whose_audit_entry_fails_changes_nothing() {
     let lab = TestWorkers::three([BTC; 3]);
     lab.run(3, &[]).await;
     let east = lab.site(EAST);
-    let (sink, work) = (
-        &east.handle(&cold()).sink,
-        ImportJob::Batch(super::imports::batch(1, super::imports::group_with_ids(1..9))),
-    );
-    let audit = async || Err("no quorum".to_owned());
+    let (sink, work) =
+        (&east.handle(&cold()).sink, ImportJob::Batch(batch(1, group_with_ids(1..9))));
+    let audit = async || Err(BatchImportError::Unaudited("no quorum".to_owned()));
     let imported = east.tables().copier.submit(sink, &east.shared.session, work, audit).await;
     assert!(matches!(imported, Err(BatchImportError::Unaudited(_))), "{imported:?}");
     lab.run(10, &[]).await;
-    assert!(
-        east.tables()
-            .copier
-            .versions
-            .run_query(|store| store.ids("trades"))
-            .await
-            .unwrap()
-            .is_empty()
-    );
+    let ids = east.tables().copier.versions.run_query(|store| store.ids("trades")).await;
+    assert!(ids.unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

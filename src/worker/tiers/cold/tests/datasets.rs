@@ -3,7 +3,6 @@
 use super::*;
 use crate::storage::fenced_log::fence::tests::{CandleSink, Host};
 use crate::storage::fenced_log::store::Store as _;
-use crate::tiers::cold::closed::ClosedCandles;
 use crate::tiers::warm::batch::tests::{batch, row};
 use crate::tiers::warm::candle::{Candle, CandleState};
 use cryptorun_platform::random::Random as _;
@@ -50,16 +49,8 @@ impl Market {
         let (high, low) = (open.max(close) + up, open.min(close) - down);
         let complete = self.random.below(50) > 0;
         let (volume, trades) = (self.random.below(9_999).into(), self.random.below(99) + 1);
-        let numbers = Candle {
-            open,
-            high,
-            low,
-            volume,
-            quote_volume: volume * 7,
-            trades,
-            ..row(symbol, minute, 0)
-        };
-        Candle { close, complete, state, revision, ..numbers }
+        let prices = Candle { open, high, low, close, ..row(symbol, minute, 0) };
+        Candle { volume, quote_volume: volume * 7, trades, complete, state, revision, ..prices }
     }
 
     async fn write(&mut self, rows: Vec<Candle>) {
@@ -85,14 +76,12 @@ impl Market {
         self.warm.record_peer_position(self.warm.view().end);
     }
 
-    /// Returns a table writer that archives this warm scope's candles.
-    fn writer(&self, site: &Site) -> TableWriter {
+    /// Starts a table writer that archives this warm scope's candles.
+    async fn begin_writing(&self, site: &Site) -> TableWriter {
         let sources = SYMBOLS.map(|symbol| row(symbol, 0, 0).source).into();
         let CandleSink { sink, candles } = &self.warm;
         let minutes = ClosedCandles::new(sink.clone(), candles.clone(), session(), sources);
-        let consumer = site.event_log.consumer("cold/global").unwrap();
-        let (copier, clock) = (site.copier.clone(), site.platform.clock.clone());
-        TableWriter::new(consumer, [source()].into(), copier, clock, Some(minutes), KEEP)
+        site.begin_writing(Some(minutes)).await
     }
 
     /// Takes a random step: advances time, revises a candle for a late trade, or rolls back to an earlier record.
@@ -146,10 +135,8 @@ type Rows = BTreeMap<(String, String, u64), (i32, CandleValues)>;
 impl Site {
     async fn rows(&self, table: &'static str) -> Rows {
         let mut rows = Rows::new();
-        for kept in
-            self.copier.versions.run_query(move |store| store.live_files(table)).await.unwrap()
-        {
-            let path = self.folder.path().join(table).join(kept.file.path());
+        for file in self.copier.live_files(table).await.unwrap() {
+            let path = self.folder.path().join(table).join(file.path());
             let file = SerializedFileReader::new(std::fs::File::open(path).unwrap()).unwrap();
             for row in file.get_row_iter(None).unwrap().map(Result::unwrap) {
                 let columns: BTreeMap<&str, &Field> =
@@ -224,11 +211,8 @@ impl Site {
                         column(4).sum(),
                         column(5).sum(),
                     ];
-                    assert_eq!(
-                        (numbers, trades),
-                        (sums, parts.iter().map(|it| it.1).sum()),
-                        "{name}"
-                    );
+                    assert_eq!(numbers, sums, "{name}");
+                    assert_eq!(trades, parts.iter().map(|it| it.1).sum::<i64>(), "{name}");
                     let whole = parts.iter().all(|part| part.2) && begin >= *first;
                     // For a rarely traded pair, the table cannot prove that its first minute had no predecessors.
                     assert!(complete == whole || !complete && symbol != SYMBOLS[0], "{name}");
@@ -245,11 +229,9 @@ impl Site {
 async fn longer_candles_match_their_minutes_across_holder_changes() {
     for seed in 0..4 {
         println!("seed {seed}");
-        let (site, mut market) = (site(EAST, NO_PEER), Market::new(seed).await);
+        let (site, mut market) = (lone_site().await, Market::new(seed).await);
         let (mut epoch, mut closed, mut found) = (1, (0, 0), 0);
-        site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
-        let mut writer = market.writer(&site);
-        writer.begin().await.unwrap();
+        let mut writer = market.begin_writing(&site).await;
         for step in 0..40 {
             market.random_step().await;
             let ready = writer.drain(WallTime(0), token(epoch)).await.unwrap();
@@ -271,10 +253,8 @@ async fn longer_candles_match_their_minutes_across_holder_changes() {
                 let hash = site.copier.versions.run_query(move |store| store.hash_at(seq)).await;
                 let start = Position { seq, hash: hash.unwrap().unwrap() };
                 epoch += 1;
-                site.sink.seal(token(epoch)).await.unwrap();
-                site.sink.acknowledge(vec![epoch_of(epoch, EAST, start)]).await.unwrap();
-                writer = market.writer(&site);
-                writer.begin().await.unwrap();
+                site.join_epoch(epoch, EAST, start).await;
+                writer = market.begin_writing(&site).await;
                 closed.0 = 0;
             }
         }
@@ -285,17 +265,13 @@ async fn longer_candles_match_their_minutes_across_holder_changes() {
 #[tokio::test]
 async fn rollup_waits_for_lost_file_then_marks_candles_incomplete() {
     for is_lost in [false, true] {
-        let (site, mut market) = (site(EAST, NO_PEER), Market::new(0).await);
-        site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
-        let mut writer = market.writer(&site);
-        writer.begin().await.unwrap();
+        let (site, mut market) = (lone_site().await, Market::new(0).await);
+        let mut writer = market.begin_writing(&site).await;
         market.trade_until(START_MINUTE + 3).await;
         assert_eq!(site.commit(&mut writer).await, 1);
         market.trade_until(START_MINUTE + 5).await;
         if is_lost {
-            let files =
-                site.copier.versions.run_query(|store| store.live_files(CANDLES)).await.unwrap();
-            let path = files[0].file.path();
+            let path = site.copier.live_files(CANDLES).await.unwrap()[0].path();
             std::fs::remove_file(site.folder.path().join(CANDLES).join(&path)).unwrap();
             assert_eq!(site.commit(&mut writer).await, 0, "candles wait for the missing file");
             site.replica.mark_lost(&path).await.unwrap();
@@ -312,30 +288,13 @@ async fn rollup_waits_for_lost_file_then_marks_candles_incomplete() {
 /// Writes two versions after a first version from another release, and asserts that only the first of the two restates
 /// the settings.
 async fn continue_table(first: impl FnOnce(Version) -> VersionEntry) -> (Site, WallTime) {
-    let site = site(EAST, NO_PEER);
-    site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+    let site = lone_site().await;
     let at = site.clock.wall();
     let settings = Some(TableSettings { created: at, retention_s: KEEP.as_secs() });
-    let (files, replaced, ids) = Default::default();
-    let (token, previous) = (token(1), Hash::ZERO);
-    let version = Version {
-        notes: Default::default(),
-        number: 0,
-        at,
-        token,
-        previous,
-        settings,
-        files,
-        replaced,
-        ids,
-    };
-    let rows = first(version).encode();
+    let rows = first(Version { settings, ..empty_version(0, at, Hash::ZERO) }).encode();
     site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
 
-    let consumer = site.event_log.consumer("cold/global").unwrap();
-    let (copier, clock) = (site.copier.clone(), site.platform.clock.clone());
-    let mut writer = TableWriter::new(consumer, [source()].into(), copier, clock, None, KEEP);
-    writer.begin().await.unwrap();
+    let mut writer = site.begin_writing(None).await;
     for first in [1, 10] {
         site.ingest_trades(first..first + 9).await;
         assert_eq!(site.commit(&mut writer).await, 1);
@@ -354,11 +313,7 @@ async fn schema_evolution_keeps_unknown_columns_and_adds_missing_ones() {
     let (site, at) =
         continue_table(|version| VersionEntry::with_schema(TRADES, version, &old)).await;
     let schema_at = |at| site.copier.versions.run_query(move |store| store.schema(TRADES, at));
-    assert_eq!(
-        schema_at(at).await.unwrap(),
-        Some(old),
-        "checkpoints use the schema of their version"
-    );
+    assert_eq!(schema_at(at).await.unwrap(), Some(old), "a checkpoint uses its version's schema");
     let now = schema_at(WallTime(u64::MAX)).await.unwrap().unwrap();
     assert!(["venue", "fee", "price", "comment"].iter().all(|word| now.contains(word)), "{now}");
 }

@@ -32,10 +32,9 @@ pub(crate) fn group_with_ids(ids: impl IntoIterator<Item = u64>) -> Group {
 /// Returns an import group whose trades have no ids, and are identified by time.
 fn group_without_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     let mut group = group_with_ids(ids);
-    group
-        .trades
-        .iter_mut()
-        .for_each(|row| (row.id, row.taker) = (synthetic_id_at(row.at_us), Taker::Unknown));
+    for row in &mut group.trades {
+        (row.id, row.taker) = (synthetic_id_at(row.at_us), Taker::Unknown);
+    }
     group.covers = vec![IdSpan { first: synthetic_id_at(0), last: u64::MAX }];
     group
 }
@@ -70,21 +69,15 @@ impl Holder<'_> {
 
     /// Returns the numbers of new, known and skipped rows.
     async fn import(&mut self, import: u64, group: Group) -> (u64, u64, u64) {
-        let reply = self
-            .work(ImportJob::Batch(ImportBatch { skips_conflicts: true, ..batch(import, group) }))
-            .await;
-        let it = reply.unwrap().rows.remove(0);
+        let batch = ImportBatch { skips_conflicts: true, ..batch(import, group) };
+        let it = self.work(ImportJob::Batch(batch)).await.unwrap().rows.remove(0);
         while self.work(ImportJob::Rebuild).await.unwrap().has_more {}
         (it.new, it.known, it.overlapping + it.conflicting)
     }
 
     async fn revert(&mut self, import: u64) {
-        while self
-            .work(ImportJob::Revert(ImportNote { reverts: true, ..note(import) }))
-            .await
-            .unwrap()
-            .has_more
-        {}
+        let note = ImportNote { reverts: true, ..note(import) };
+        while self.work(ImportJob::Revert(note.clone())).await.unwrap().has_more {}
         while self.work(ImportJob::Rebuild).await.unwrap().has_more {}
     }
 }
@@ -102,11 +95,8 @@ fn trades(site: &Site, live: u64) -> Vec<Row> {
     }
     for interval in [Interval::Minute].into_iter().chain(Interval::LONGER) {
         let candles = history.candles(interval, &Selection::everything()).unwrap();
-        assert_eq!(
-            candles.iter().map(|it| it.trades).sum::<u64>() + live,
-            rows.len() as u64,
-            "{interval:?}"
-        );
+        let counted: u64 = candles.iter().map(|it| it.trades).sum();
+        assert_eq!(counted + live, rows.len() as u64, "{interval:?}");
     }
     rows.sort_by_key(|it| it.id);
     rows
@@ -134,28 +124,19 @@ async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
     assert_eq!(holder.import(4, group_without_ids(50..70)).await, (10, 10, 0));
     let known = west.sink.view().end;
     for site in [&east, &west] {
-        site.sink.seal(token(2)).await.unwrap();
-        site.sink.acknowledge(vec![epoch_of(2, WEST, known)]).await.unwrap();
+        site.join_epoch(2, WEST, known).await;
     }
     holder.writer.end();
-    let (consumer, clock) =
-        (west.event_log.consumer("cold/global").unwrap(), west.platform.clock.clone());
-    let writer =
-        TableWriter::new(consumer, [source()].into(), west.copier.clone(), clock, None, KEEP);
-    let mut holder = Holder { site: &west, writer, token: token(2) };
-    holder.writer.begin().await.unwrap();
+    let mut holder =
+        Holder { site: &west, writer: west.begin_writing(None).await, token: token(2) };
     assert_eq!(holder.import(3, group_with_ids(80..90)).await, (10, 0, 0));
     assert_eq!(holder.import(4, group_without_ids(50..70)).await, (10, 10, 0));
     holder.revert(2).await;
 
     let mut ids = west.ids().await;
     ids.sort_unstable();
-    assert_eq!(
-        ids,
-        (80..120)
-            .chain(group_without_ids(60..70).trades.iter().map(|it| it.id))
-            .collect::<Vec<_>>()
-    );
+    let without_ids = group_without_ids(60..70).trades.into_iter().map(|it| it.id);
+    assert_eq!(ids, (80..120).chain(without_ids).collect::<Vec<_>>());
     let imports = west.copier.versions.run_query_blocking(|store| store.imports()).unwrap();
     let states: Vec<_> = imports.iter().map(|it| (it.state.as_str(), it.removed)).collect();
     assert_eq!(states, [("stored", 0), ("stored", 0), ("reverted", 20), ("stored", 0)]);
@@ -170,9 +151,8 @@ async fn conflicting_row_is_rejected_and_dry_run_writes_nothing() {
     other.trades[8].price += 1;
     let refused = holder.work(ImportJob::Batch(batch(2, other))).await.unwrap_err();
     assert!(refused.to_string().contains("id 33 differs"), "{refused}");
-    let dry = holder
-        .work(ImportJob::Batch(ImportBatch { is_dry: true, ..batch(2, group_with_ids(25..45)) }))
-        .await;
+    let dry = ImportBatch { is_dry: true, ..batch(2, group_with_ids(25..45)) };
+    let dry = holder.work(ImportJob::Batch(dry)).await;
     assert_eq!((dry.unwrap().rows[0].new, trades(&east, 0).len()), (10, 10));
 }
 
@@ -208,11 +188,8 @@ async fn stepwise_rebuild_never_marks_a_partial_candle_complete() {
     };
     east.clock.advance(Duration::from_secs(24 * 60 * 60));
     // Id 10 is the first trade of a day. The second import fills a hole, so its last rebuild step changes no minute.
-    let first = vec![
-        group_with_ids((5..200).chain(210..250)),
-        group_with_ids(250..500),
-        group_with_ids(500..750),
-    ];
+    let with_hole = group_with_ids((5..200).chain(210..250));
+    let first = vec![with_hole, group_with_ids(250..500), group_with_ids(500..750)];
     for (import, groups) in [(1, first), (2, vec![group_with_ids(200..210)])] {
         for group in groups {
             holder.work(ImportJob::Batch(batch(import, group))).await.unwrap();
@@ -250,25 +227,18 @@ async fn csv_copies_are_replicated_and_removed_on_revert() {
     holder.import(1, old).await;
     east.write(holder.writer.next_maintenance_write(token(1)).await.unwrap()).await;
     catch_up(&mut follower).await;
-    let copies = |site: &Site| {
-        site.copier.versions.run_query_blocking(|store| store.live_files("trades_csv")).unwrap()
-    };
-    let [copy] = &copies(&west)[..] else { panic!("one copy") };
-    let text = String::from_utf8(
-        west.copier.folder.read("trades_csv", &copy.file.path(), 0, 999).unwrap(),
-    )
-    .unwrap();
-    assert!(
-        copy.file.path().ends_with(".csv")
-            && copy.file.symbols == Some(("BTC/USD".into(), "BTC/USD".into()))
-    );
+    let [copy] = &west.copier.live_files(TRADES_CSV).await.unwrap()[..] else { panic!("one copy") };
+    let text = west.copier.folder.read(TRADES_CSV, &copy.path(), 0, 999).unwrap();
+    let text = String::from_utf8(text).unwrap();
+    assert!(copy.path().ends_with(".csv"));
+    assert_eq!(copy.symbols, Some(("BTC/USD".into(), "BTC/USD".into())));
     assert_eq!(
         text.lines().nth(3),
         Some("kraken,BTC/USD,22,2015-01-05T00:00:12.000000Z,45281.1,0.000051,buy")
     );
     holder.revert(1).await;
     east.write(holder.writer.next_maintenance_write(token(1)).await.unwrap()).await;
-    assert_eq!(copies(&east), []);
+    assert_eq!(east.copier.live_files(TRADES_CSV).await.unwrap(), []);
 }
 
 proptest! {

@@ -2,13 +2,12 @@
 //! version without its files, and no file may be sent twice.
 
 use super::*;
-use crate::tiers::cold::storage::{LocalStorage, ObjectInfo, Storage};
+use crate::tiers::cold::storage::{ObjectInfo, Storage};
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Storage that reports a full disk after `left` more writes.
 pub(super) struct FailingStorage {
-    pub disk: LocalStorage,
+    pub disk: DiskStorage,
     pub left: Arc<AtomicUsize>,
 }
 
@@ -22,28 +21,28 @@ impl FailingStorage {
 
 impl Storage for FailingStorage {
     fn address(&self, name: &str) -> String {
-        self.disk.open().address(name)
+        self.disk.address(name)
     }
 
     fn path(&self, name: &str) -> Option<PathBuf> {
-        self.disk.open().path(name)
+        self.disk.path(name)
     }
 
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
-        self.disk.open().len(name)
+        self.disk.len(name)
     }
 
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
-        self.disk.open().read(name, from, max)
+        self.disk.read(name, from, max)
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
-        self.disk.open().list(folder)
+        self.disk.list(folder)
     }
 
     fn create(&self, staged: &Path, name: &str) -> io::Result<bool> {
         self.step()?;
-        self.disk.open().create(staged, name)
+        self.disk.create(staged, name)
     }
 
     fn create_all(&self, files: &[(PathBuf, String)]) -> io::Result<Vec<bool>> {
@@ -52,12 +51,12 @@ impl Storage for FailingStorage {
 
     fn replace(&self, staged: &Path, name: &str) -> io::Result<()> {
         self.step()?;
-        self.disk.open().replace(staged, name)
+        self.disk.replace(staged, name)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.step()?;
-        self.disk.open().remove(name)
+        self.disk.remove(name)
     }
 
     fn close(&self) {}
@@ -81,7 +80,7 @@ const DAYS: u64 = 2;
 /// Advances the clock past all days, and compacts each into one file. Returns `false` if the disk fails.
 async fn merge(site: &Site, writer: &mut TableWriter) -> bool {
     site.clock.advance(Duration::from_secs(DAYS * 24 * 60 * 60));
-    while site.live_file_count().await > DAYS {
+    while site.live_files().await.len() as u64 > DAYS {
         let Ok(ready) = writer.next_maintenance_write(token(1)).await else { return false };
         if ready.count > 0 {
             site.write(ready).await;
@@ -110,7 +109,7 @@ async fn run_workload(
             return false;
         }
         loop {
-            match follower.step(&directive_with_peer(EAST), Some(&EAST.into())).await {
+            match step(follower).await {
                 FollowStep::CaughtUp => break,
                 FollowStep::Failed(_) => return false,
                 _ => {}
@@ -146,7 +145,7 @@ async fn full_disk_never_exposes_partial_versions_or_resends_files() {
                 left.store(usize::MAX, Ordering::Relaxed);
                 for site in [&mut east, &mut west] {
                     assert_published_files_exist(site);
-                    site.replica = site.new_replica();
+                    site.replica = replica(&site.sink, &site.copier, &site.session, &site.clock);
                     site.clock.advance(Duration::from_secs(60));
                 }
                 writer.end();
@@ -158,7 +157,7 @@ async fn full_disk_never_exposes_partial_versions_or_resends_files() {
                 let (versions, fetched, missing) = site.scan_counts(true).await;
                 assert!(versions > VERSIONS, "compaction adds a version");
                 assert_eq!((fetched, missing), (0, 0), "ended after {steps}");
-                assert_eq!(site.live_file_count().await, DAYS);
+                assert_eq!(site.live_files().await.len() as u64, DAYS);
                 let mut ids = site.ids().await;
                 ids.sort_unstable();
                 assert_eq!(ids, [6, 7, 8, 20, 21, 22]);

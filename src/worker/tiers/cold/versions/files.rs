@@ -4,7 +4,7 @@
 //! and not replaced by then.
 
 use super::recovery::{self, SETTINGS};
-use super::{VersionEntry, VersionTable, selected};
+use super::{LAST_UP_TO_SEQ, VersionEntry, VersionTable, unsigned};
 use crate::storage::fenced_log::sqlite::SqliteStore;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
@@ -79,26 +79,22 @@ impl TableFile {
 
 /// Creates the `file` and `settings` tables, or migrates a store written by an older release.
 pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
-    let exists = |db: &Connection, name: &str| -> rusqlite::Result<bool> {
-        let found = "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ?1";
-        db.query_row(found, [name], |row| row.get(0))
-    };
     let tx = db.transaction()?;
     // Older releases ignore these columns and leave them empty.
     for table in ["file", "staged_file"] {
-        if exists(&tx, table)? && !tx.column_exists(None, table, "csv_of")? {
+        if tx.table_exists(None, table)? && !tx.column_exists(None, table, "csv_of")? {
             for column in ["min_symbol TEXT", "max_symbol TEXT", "csv_of BLOB"] {
                 tx.execute_batch(&format!("ALTER TABLE {table} ADD COLUMN {column}"))?;
             }
         }
     }
-    if !exists(&tx, "file")? {
+    if !tx.table_exists(None, "file")? {
         tx.execute_batch(concat!(files!(""), files_by_end!()))?;
         // Without checksums, the store recomputes all derived tables.
         tx.execute_batch("DELETE FROM checksum")?;
     }
     // An older release may have been staging a snapshot from another region.
-    if exists(&tx, "staged_version")? && !exists(&tx, "staged_file")? {
+    if tx.table_exists(None, "staged_version")? && !tx.table_exists(None, "staged_file")? {
         tx.execute_batch(files!("staged_"))?;
         recovery::walk(&tx, "staged_", |_, entry| put(&tx, "staged_", entry))?;
     }
@@ -126,13 +122,7 @@ pub(super) fn put(
             "UPDATE {before}file SET until = ?4, lost = ?5
              WHERE name = ?1 AND date = ?2 AND hash = ?3 AND until = {NEVER}"
         );
-        tx.prepare_cached(&end)?.execute(params![
-            table,
-            date,
-            hash.0,
-            at,
-            version.drops_lost_files()
-        ])?;
+        tx.prepare_cached(&end)?.execute((table, date, hash.0, at, version.drops_lost_files()))?;
     }
     for DataFile { date, hash, bytes, rows, first_us, last_us, symbols, csv_of } in files {
         let put = format!(
@@ -143,20 +133,8 @@ pub(super) fn put(
         let [bytes, rows, first, last] =
             [bytes, rows, first_us, last_us].map(|it| it.cast_signed());
         let ((least, most), csv_of) = (symbols.clone().unzip(), csv_of.map(|it| it.0));
-        let with = params![
-            table,
-            date,
-            hash.0,
-            at,
-            version.rewrites_files(),
-            bytes,
-            rows,
-            first,
-            last,
-            least,
-            most,
-            csv_of
-        ];
+        let merged = version.rewrites_files();
+        let with = (table, date, hash.0, at, merged, bytes, rows, first, last, least, most, csv_of);
         tx.prepare_cached(&put)?.execute(with)?;
     }
     Ok(())
@@ -168,10 +146,7 @@ pub(super) fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
     let tables: rusqlite::Result<Vec<String>> = tables.query_map([], |row| row.get(0))?.collect();
     for table in tables? {
         // Search from the end: a table may have many versions, but few are rolled back.
-        let mut last = tx.prepare_cached(concat!(
-            selected!(),
-            " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
-        ))?;
+        let mut last = tx.prepare_cached(LAST_UP_TO_SEQ)?;
         let last = last.query_row(params![table, to.cast_signed()], super::read_entry_row);
         let at = last.optional()?.map_or(-1, |last| last.version.at.0.cast_signed());
         tx.execute("DELETE FROM settings WHERE name = ?1 AND since > ?2", params![table, at])?;
@@ -188,12 +163,8 @@ pub(super) fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
 impl SqliteStore<VersionTable> {
     /// Returns the files that a table had at any time since `at`, excluding lost files.
     pub fn files(&self, table: &str, at: WallTime) -> Result<Vec<TableFile>, StoreError> {
-        self.query(
-            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
-               min_symbol, max_symbol, csv_of FROM file
-             WHERE name = ?1 AND until > ?2 AND lost = 0 ORDER BY date, first_us, hash",
-            params![table, at.0.cast_signed()],
-        )
+        let filter = "name = ?1 AND until > ?2 AND lost = 0 ORDER BY date, first_us, hash";
+        self.select_files(filter, params![table, at.0.cast_signed()])
     }
 
     /// Returns a table's current files.
@@ -203,12 +174,8 @@ impl SqliteStore<VersionTable> {
 
     /// Returns a table's current files for one day.
     pub fn live_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
-        self.query(
-            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
-               min_symbol, max_symbol, csv_of FROM file
-             WHERE name = ?1 AND date = ?2 AND until = ?3 ORDER BY first_us, hash",
-            params![table, date, NEVER],
-        )
+        let filter = "name = ?1 AND date = ?2 AND until = ?3 ORDER BY first_us, hash";
+        self.select_files(filter, params![table, date, NEVER])
     }
 
     /// Returns the files, as of `at`, that may have rows within `times_us`, sorted by time.
@@ -224,10 +191,8 @@ impl SqliteStore<VersionTable> {
         let (first_day, last_day) =
             (partition_date(WallTime(start / 1000)), partition_date(WallTime(end / 1000)));
         let at = i64::try_from(at.0).unwrap_or(NEVER - 1);
-        let files = self.query(
-            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
-               min_symbol, max_symbol, csv_of FROM file
-             WHERE name = ?1 AND date BETWEEN ?2 AND ?3 AND since <= ?4 AND +until > ?4 AND lost = 0
+        let files = self.select_files(
+            "name = ?1 AND date BETWEEN ?2 AND ?3 AND since <= ?4 AND +until > ?4 AND lost = 0
                AND last_us >= ?5 AND first_us < ?6 ORDER BY date, first_us, hash",
             params![table, first_day, last_day, at, start.cast_signed(), end.cast_signed()],
         );
@@ -237,23 +202,14 @@ impl SqliteStore<VersionTable> {
     /// Returns the start of the first day for which a table ever had rows, in microseconds.
     pub fn first_time(&self, table: &str) -> Result<Option<u64>, StoreError> {
         let first = "SELECT min(date) FROM file WHERE name = ?1";
-        let first: Option<String> = self
-            .connection()
-            .query_row(first, [table], |row| row.get(0))
-            .map_err(|it| self.classify_error(it))?;
-        Ok(first
-            .and_then(|date| WallTime::parse(&format!("{date}T00:00:00Z")).ok())
-            .map(|at| at.0 * 1000))
+        let first: Option<String> = self.select_first(first, [table], |row| row.get(0))?.flatten();
+        let start = first.and_then(|date| WallTime::parse(&format!("{date}T00:00:00Z")).ok());
+        Ok(start.map(|at| at.0 * 1000))
     }
 
     /// Returns one day's files that were marked as lost.
     pub fn lost_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
-        self.query(
-            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
-               min_symbol, max_symbol, csv_of FROM file
-             WHERE name = ?1 AND date = ?2 AND lost = 1",
-            params![table, date],
-        )
+        self.select_files("name = ?1 AND date = ?2 AND lost = 1", params![table, date])
     }
 
     /// Returns the files added by this version that readers may still request.
@@ -294,27 +250,22 @@ impl SqliteStore<VersionTable> {
     fn end_of(&self, table: &str, file: &DataFile) -> Result<Option<(WallTime, bool)>, StoreError> {
         let last = "SELECT until, lost FROM file WHERE name = ?1 AND date = ?2 AND hash = ?3
                     ORDER BY until DESC LIMIT 1";
-        let read =
-            |row: &Row<'_>| Ok((WallTime(row.get::<_, i64>(0)?.cast_unsigned()), row.get(1)?));
-        let found = self.connection().prepare_cached(last).and_then(|mut query| {
-            query.query_row(params![table, file.date, file.hash.0], read).optional()
-        });
-        found.map_err(|source| self.classify_error(source))
+        let read = |row: &Row<'_>| Ok((WallTime(unsigned(row, 0)?), row.get(1)?));
+        self.select_first(last, params![table, file.date, file.hash.0], read)
     }
 
     /// Returns the table settings that were in effect at `at`.
     pub fn settings(&self, table: &str, at: WallTime) -> Result<Option<TableSettings>, StoreError> {
         let read = |row: &Row<'_>| {
-            let created = WallTime(row.get::<_, i64>(0)?.cast_unsigned());
-            Ok(TableSettings { created, retention_s: row.get::<_, i64>(1)?.cast_unsigned() })
+            Ok(TableSettings {
+                created: WallTime(unsigned(row, 0)?),
+                retention_s: unsigned(row, 1)?,
+            })
         };
         let last = "SELECT created, keep_s FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
-        let found = self.connection().prepare_cached(last).and_then(|mut query| {
-            SETTINGS.verify(self.connection(), None)?;
-            query.query_row(params![table, i64::try_from(at.0).unwrap_or(NEVER)], read).optional()
-        });
-        found.map_err(|source| self.classify_error(source))
+        self.run_sql(|db| SETTINGS.verify(db, None))?;
+        self.select_first(last, params![table, i64::try_from(at.0).unwrap_or(NEVER)], read)
     }
 
     /// Returns the table schema that was in effect at `at`.
@@ -331,13 +282,9 @@ impl SqliteStore<VersionTable> {
         let last = "SELECT since FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
         let with = params![table, i64::try_from(at.0).unwrap_or(NEVER)];
-        let since = self
-            .connection()
-            .prepare_cached(last)
-            .and_then(|mut query| query.query_row(with, |row| row.get::<_, i64>(0)).optional());
-        let since = since.map_err(|source| self.classify_error(source))?;
+        let since = self.select_first(last, with, |row| unsigned(row, 0))?;
         let Some((since, last)) = since.zip(self.last(table)?) else { return Ok(None) };
-        self.last_at(table, last.version.number + 1, WallTime(since.cast_unsigned()))
+        self.last_at(table, last.version.number + 1, WallTime(since))
     }
 
     /// Returns how far back from `now` readers can go in the table whose last version is `last`.
@@ -354,9 +301,14 @@ impl SqliteStore<VersionTable> {
         Ok(RetainedRange { since, first: first - first % RETAINED_CHECKPOINT_INTERVAL })
     }
 
-    fn query(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<TableFile>, StoreError> {
+    /// Returns the files that match `filter`, which is the rest of the query after `WHERE`.
+    fn select_files(
+        &self,
+        filter: &str,
+        with: impl rusqlite::Params,
+    ) -> Result<Vec<TableFile>, StoreError> {
         let read = |row: &Row<'_>| {
-            let number = |at: usize| row.get::<_, i64>(at).map(i64::cast_unsigned);
+            let number = |at: usize| unsigned(row, at);
             let file = DataFile {
                 date: row.get(0)?,
                 hash: Hash(row.get(1)?),
@@ -371,10 +323,8 @@ impl SqliteStore<VersionTable> {
             let until = until.map(|until| WallTime(until.cast_unsigned()));
             Ok(TableFile { file, since: WallTime(number(6)?), merged: row.get(7)?, until })
         };
-        let found = self
-            .connection()
-            .prepare_cached(sql)
-            .and_then(|mut query| query.query_map(with, read)?.collect());
-        found.map_err(|source| self.classify_error(source))
+        let columns = "date, hash, bytes, rows, first_us, last_us, since, merged, until,
+                       min_symbol, max_symbol, csv_of";
+        self.select_all(&format!("SELECT {columns} FROM file WHERE {filter}"), with, read)
     }
 }

@@ -1,18 +1,21 @@
 //! Queries for the ids that a table holds. Trade ids are cached in memory, because coverage checks read them often.
 
-use super::{RELEASED_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids};
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
-use crate::ingest::model::{IdRange, Source, Symbol};
+use super::{
+    RELEASED_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids, unsigned,
+};
+use crate::ingest::ids::{IdSet, SourceIds};
+use crate::ingest::model::IdRange;
+use crate::lock;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::TRADES;
+use crate::tiers::cold::{TRADES, parse_source};
 use crate::tiers::coverage::StoredIds;
 use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Cached ids and row count of the `trades` table. Each is `None` until loaded under the store's lock.
 #[derive(Clone, Default)]
@@ -28,17 +31,13 @@ struct Totals {
 impl TradeTotals {
     /// Returns the total number of trades that versions have added, if it is cached.
     pub fn added(&self) -> Option<u64> {
-        self.totals().added
-    }
-
-    fn totals(&self) -> MutexGuard<'_, Totals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).added
     }
 }
 
 impl RowObserver<VersionEntry> for TradeTotals {
     fn on_applied(&self, rows: &[VersionEntry], _: Position, _: Token) {
-        let Totals { ids, added } = &mut *self.totals();
+        let Totals { ids, added } = &mut *lock(&self.0);
         for entry in rows.iter().filter(|entry| entry.table == TRADES) {
             *added = added.map(|added| added + entry.new_trades());
             let Some(ids) = ids else { continue };
@@ -53,7 +52,7 @@ impl RowObserver<VersionEntry> for TradeTotals {
     }
 
     fn on_replaced(&self) {
-        *self.totals() = Totals::default();
+        *lock(&self.0) = Totals::default();
     }
 }
 
@@ -73,14 +72,14 @@ impl VersionEntry {
 impl VersionStore {
     /// Returns the ids that a table holds, by source.
     pub fn ids(&self, table: &str) -> Result<BTreeMap<String, IdSet>, StoreError> {
-        if let Some(ids) = self.observer().totals().ids.as_ref().filter(|_| table == TRADES) {
+        if let Some(ids) = lock(&self.observer().0).ids.as_ref().filter(|_| table == TRADES) {
             return Ok(ids.clone());
         }
-        let read = || -> rusqlite::Result<_> {
+        let ids = self.run_sql(|db| {
             // Verify the checksum first, because the writer drops every trade whose id is listed here.
-            super::recovery::IDS.verify(self.connection(), Some(table))?;
+            super::recovery::IDS.verify(db, Some(table))?;
             let all = "SELECT source, ids FROM ids WHERE name = ?1 ORDER BY seq, name, source";
-            let mut query = self.connection().prepare_cached(all)?;
+            let mut query = db.prepare_cached(all)?;
             let mut rows = query.query([table])?;
             let mut all: BTreeMap<String, IdSet> = BTreeMap::new();
             while let Some(row) = rows.next()? {
@@ -94,10 +93,9 @@ impl VersionStore {
                 }
             }
             Ok(all)
-        };
-        let ids = read().map_err(|source| self.classify_error(source))?;
+        })?;
         if table == TRADES {
-            self.observer().totals().ids = Some(ids.clone());
+            lock(&self.observer().0).ids = Some(ids.clone());
         }
         Ok(ids)
     }
@@ -105,26 +103,17 @@ impl VersionStore {
     /// Returns the total number of trades that versions have added.
     pub fn trades_added(&self) -> Result<u64, StoreError> {
         let sum = "SELECT coalesce(sum(rows), 0) FROM file WHERE name = ?1 AND merged = 0";
-        let added = self.connection().query_row(sum, [TRADES], |row| row.get::<_, i64>(0));
-        let added = added.map_err(|source| self.classify_error(source))?.cast_unsigned();
-        self.observer().totals().added = Some(added);
+        let added = self.select_first(sum, [TRADES], |row| unsigned(row, 0))?.unwrap_or(0);
+        lock(&self.observer().0).added = Some(added);
         Ok(added)
     }
 
     /// Returns the versions that added trades for a day.
     pub fn versions_adding_to_day(&self, date: &str) -> Result<Vec<VersionEntry>, StoreError> {
-        let read = || -> rusqlite::Result<Vec<i64>> {
-            let since =
-                "SELECT DISTINCT since FROM file WHERE name = ?1 AND date = ?2 AND merged = 0";
-            self.connection()
-                .prepare_cached(since)?
-                .query_map([TRADES, date], |row| row.get(0))?
-                .collect()
-        };
-        let count = self.last(TRADES)?.map_or(0, |last| last.version.number + 1);
-        let times = read().map_err(|source| self.classify_error(source))?.into_iter();
-        let at = |since: i64| cryptorun_core::types::time::WallTime(since.cast_unsigned());
-        times.filter_map(|since| self.last_at(TRADES, count, at(since)).transpose()).collect()
+        let since = "SELECT DISTINCT since FROM file WHERE name = ?1 AND date = ?2 AND merged = 0";
+        let count = self.version_count(TRADES)?;
+        let times = self.select_all(since, [TRADES, date], |row| unsigned(row, 0).map(WallTime))?;
+        times.into_iter().filter_map(|at| self.last_at(TRADES, count, at).transpose()).collect()
     }
 }
 
@@ -132,13 +121,7 @@ impl VersionStore {
 impl StoredIds for SharedVersionStore {
     async fn stored_ids(&self) -> Result<SourceIds, StoreError> {
         // Skip unknown venues, which can come from imports.
-        let live = |(name, ids): (String, IdSet)| {
-            let (venue, symbol) = name.split_once(':')?;
-            Some((
-                Source { venue: venue.parse().ok()?, symbol: Symbol::parse_exact(symbol).ok()? },
-                ids,
-            ))
-        };
+        let live = |(name, ids): (String, IdSet)| Some((parse_source(&name)?, ids));
         Ok(self.run_query(|store| store.ids(TRADES)).await?.into_iter().filter_map(live).collect())
     }
 }

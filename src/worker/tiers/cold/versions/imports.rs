@@ -80,14 +80,8 @@ pub(super) fn put(
     for (source, ids) in &entry.version.ids {
         add_ids(tx, before, seq, (OWNED, &format!("{} {source}", import.id)), ranges(ids))?;
     }
-    let number = entry.version.number;
-    add_ids(
-        tx,
-        before,
-        seq,
-        (VERSIONS, &import.id),
-        [IdRange { first: number, last: number }].into_iter(),
-    )
+    let number = IdRange { first: entry.version.number, last: entry.version.number };
+    add_ids(tx, before, seq, (VERSIONS, &import.id), [number].into_iter())
 }
 
 impl VersionStore {
@@ -137,9 +131,8 @@ impl VersionStore {
                 }
             }
             if let Some(status) = status.as_mut().filter(|it| it.reverted_by.is_some()) {
-                status.state =
-                    if ownership.of(Some(&id)).is_empty() { "reverted" } else { "reverting" }
-                        .to_owned();
+                let is_done = ownership.of(Some(&id)).is_empty();
+                status.state = if is_done { "reverted" } else { "reverting" }.to_owned();
             }
             all.extend(status);
         }

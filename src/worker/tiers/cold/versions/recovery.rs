@@ -1,6 +1,6 @@
 //! Verifies the stored versions against their hash chain, and rebuilds the derived SQLite tables from them.
 
-use super::{VersionEntry, VersionStore, put_derived, read_entry_row, selected};
+use super::{VersionEntry, VersionStore, put_derived, read_entry_row, selected, unsigned};
 use crate::storage::fenced_log::sqlite::{self, Checksummed, UNDO_RECORDS_MAX, corrupt};
 use crate::storage::fenced_log::store::StoreError;
 use cryptorun_core::types::position::Hash;
@@ -28,11 +28,10 @@ pub(super) fn walk(
         let before = last.filter(|(name, ..)| name == table);
         let expected = before.map_or((0, Hash::ZERO), |(_, number, head)| (number + 1, head));
         if (number, entry.version.previous) != expected {
-            return Err(corrupt(format!(
-                "version {number} of {table} does not follow the one before"
-            )));
+            let cause = format!("version {number} of {table} does not follow the one before");
+            return Err(corrupt(cause));
         }
-        visit(row.get::<_, i64>(4)?.cast_unsigned(), &entry)?;
+        visit(unsigned(row, 4)?, &entry)?;
         last = Some((table.clone(), number, entry.head()));
     }
     Ok(())
@@ -56,18 +55,14 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
 impl VersionStore {
     /// Verifies the checksum of a table's file list. Call this before any irreversible action based on the list.
     pub fn verify_files(&self, table: &str) -> Result<(), StoreError> {
-        FILE.verify(self.connection(), Some(table)).map_err(|source| self.classify_error(source))
+        self.run_sql(|db| FILE.verify(db, Some(table)))
     }
 
     /// Returns the table and number of up to `limit` versions that fail their checksums.
     pub fn damaged_versions(&self, limit: u32) -> Result<Vec<(String, u64)>, StoreError> {
-        let read = || -> rusqlite::Result<_> {
-            let damaged = "SELECT name, number FROM version WHERE sum != checksum(name, number, seq, entry) LIMIT ?1";
-            let key =
-                |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get::<_, i64>(1)?.cast_unsigned()));
-            self.connection().prepare(damaged)?.query_map([limit], key)?.collect()
-        };
-        read().map_err(|source| self.classify_error(source))
+        let damaged = "SELECT name, number FROM version
+                       WHERE sum != checksum(name, number, seq, entry) LIMIT ?1";
+        self.select_all(damaged, [limit], |row| Ok((row.get(0)?, unsigned(row, 1)?)))
     }
 
     /// Restores a version from `entry` if that matches the stored checksum. Returns whether it was restored.
@@ -77,8 +72,8 @@ impl VersionStore {
         number: u64,
         entry: &[u8],
     ) -> Result<bool, StoreError> {
-        let restore = || {
-            let tx = self.connection().unchecked_transaction()?;
+        self.run_sql(|db| {
+            let tx = db.unchecked_transaction()?;
             // Suspend checksum tracking: the table's running checksum already reflects the undamaged row.
             VERSION.untrack(&tx)?;
             let put = "UPDATE version SET entry = ?3
@@ -86,7 +81,6 @@ impl VersionStore {
             let restored = tx.execute(put, params![table, number.cast_signed(), entry])?;
             VERSION.track(&tx)?;
             tx.commit().map(|()| restored > 0)
-        };
-        restore().map_err(|source| self.classify_error(source))
+        })
     }
 }

@@ -21,22 +21,15 @@ impl SqliteStore<VersionTable> {
     /// Records that `regions` are members of the scope at `now`.
     pub fn record_members(&self, regions: &[RegionName], now: WallTime) -> Result<(), StoreError> {
         let put = "INSERT OR REPLACE INTO region (name, heard) VALUES (?1, ?2)";
-        let put = |region: &RegionName| {
+        regions.iter().try_for_each(|region| {
             let with = params![region.as_str(), now.0.cast_signed()];
-            self.connection().prepare_cached(put)?.execute(with)
-        };
-        let done = regions.iter().try_for_each(|region| put(region).map(drop));
-        done.map_err(|source| self.classify_error(source))
+            self.run_sql(|db| db.prepare_cached(put)?.execute(with).map(drop))
+        })
     }
 
     /// Returns the regions that were members at any time after `at`.
     pub fn members_since(&self, at: WallTime) -> Result<Vec<RegionName>, StoreError> {
-        let read = || -> rusqlite::Result<Vec<RegionName>> {
-            let mut query =
-                self.connection().prepare_cached("SELECT name FROM region WHERE heard > ?1")?;
-            let name = |row: &rusqlite::Row<'_>| Ok(row.get::<_, String>(0)?.into());
-            query.query_map([at.0.cast_signed()], name)?.collect()
-        };
-        read().map_err(|source| self.classify_error(source))
+        let sql = "SELECT name FROM region WHERE heard > ?1";
+        self.select_all(sql, [at.0.cast_signed()], |row| Ok(row.get::<_, String>(0)?.into()))
     }
 }

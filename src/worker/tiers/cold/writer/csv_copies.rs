@@ -3,7 +3,7 @@
 //! The copies form a separate table, so they are replicated, verified and repaired like other files.
 
 use super::{TableWriter, WriterError};
-use crate::tiers::cold::versions::{IdsBySource, TableFile, VersionEntry};
+use crate::tiers::cold::versions::{TableFile, VersionEntry, VersionStore};
 use crate::tiers::cold::{TRADES, TRADES_CSV, partition_date};
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::types::feature::CHECKS_SINCE;
@@ -33,19 +33,17 @@ impl TableWriter {
         let is_supported =
             self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
         let Some(quiet) = self.csv_after.filter(|_| is_supported) else { return Ok(None) };
-        let files = self
-            .versions()
-            .run_query(|store| Ok((store.live_files(TRADES)?, store.live_files(TRADES_CSV)?)));
-        let (originals, copies) = files.await?;
+        let read = |store: &mut VersionStore| {
+            Ok((store.live_files(TRADES)?, store.live_files(TRADES_CSV)?))
+        };
+        let (originals, copies) = self.versions().run_query(read).await?;
         let (missing, outdated) = plan(&originals, copies, self.clock.wall(), quiet);
         if missing.is_empty() && outdated.is_empty() {
             return Ok(None);
         }
         let written = self.copier.in_folder(move |folder| {
-            missing
-                .iter()
-                .map(|file| folder.copy_as_csv(file).map_err(std::io::Error::other))
-                .collect::<Result<Vec<_>, _>>()
+            let copies = missing.iter().map(|file| folder.copy_as_csv(file));
+            copies.collect::<Result<Vec<_>, _>>().map_err(std::io::Error::other)
         });
         let files = match written.await {
             Ok(files) => files,
@@ -55,15 +53,7 @@ impl TableWriter {
             }
         };
         let notes = VersionNotes { corrects: !outdated.is_empty(), ..VersionNotes::default() };
-        self.build_version_with_notes(
-            TRADES_CSV,
-            token,
-            (IdsBySource::new(), notes),
-            outdated,
-            |_| Ok(files),
-        )
-        .await
-        .map(Some)
+        self.build_replacement(TRADES_CSV, token, notes, outdated, files).await.map(Some)
     }
 }
 
@@ -81,13 +71,11 @@ fn plan(
         day.iter().all(|it| it.file.date < today && now.since(it.since).to_duration() >= quiet)
     };
     let over = originals.chunk_by(|a, b| a.file.date == b.file.date).filter(is_over).flatten();
-    let missing = over
-        .filter(|it| !copied.contains(&Some(it.file.hash)))
-        .take(FILES_PER_STEP)
-        .take_while(|it| {
-            rows += it.file.rows;
-            rows - it.file.rows < ROWS_PER_STEP
-        });
+    let missing = over.filter(|it| !copied.contains(&Some(it.file.hash)));
+    let missing = missing.take(FILES_PER_STEP).take_while(|it| {
+        rows += it.file.rows;
+        rows - it.file.rows < ROWS_PER_STEP
+    });
     let outdated = copies.into_iter().map(|it| it.file).filter(|it| !live.contains(&it.csv_of));
     (missing.map(|it| it.file.clone()).collect(), outdated.take(FILES_PER_STEP * 10).collect())
 }

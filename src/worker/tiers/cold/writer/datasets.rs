@@ -1,17 +1,17 @@
 //! Builds versions of the tables other than `trades`: candles of all intervals, and quotes.
 
-use super::{TableWriter, WriterError, write_daily_files};
+use super::{TableWriter, WriterError, contains, write_daily_files};
 use crate::tiers::cold::closed::NewClosedCandles;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::quotes::{NewQuotes, RecentQuotes};
 use crate::tiers::cold::rollup::RollupOutput;
 use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry};
-use crate::tiers::cold::{CANDLES, INTERVALS, QUOTES};
+use crate::tiers::cold::{CANDLES, INTERVALS, QUOTES, minute_of};
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_archive::{candles, intervals, quotes};
 use cryptorun_core::types::token::Token;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl TableWriter {
@@ -41,17 +41,8 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Builds the pending versions of the candle and quote tables.
-    pub(super) async fn build_dataset_versions(
-        &mut self,
-        token: Token,
-    ) -> Result<Vec<VersionEntry>, WriterError> {
-        let mut made = self.build_candle_versions(token).await?;
-        made.extend(self.quotes(token).await?);
-        Ok(made)
-    }
-
-    async fn build_candle_versions(
+    /// Builds the pending versions of the tables of one-minute and longer candles.
+    pub(super) async fn build_candle_versions(
         &mut self,
         token: Token,
     ) -> Result<Vec<VersionEntry>, WriterError> {
@@ -76,23 +67,12 @@ impl TableWriter {
         let RollupOutput { minutes, longer, complete_minutes } = summed;
         self.mark_boundary_minutes(&minutes, &imported);
         let ids = records.into_iter().chain(complete_minutes).collect();
-        let write = move |folder: &Folder| {
-            write_daily_files(folder, CANDLES, minutes, |candle| candle.open_us, candles::write)
-        };
-        let mut made = vec![self.build_version(CANDLES, token, ids, Vec::new(), write).await?];
+        let write = move |folder: &Folder| write_minutes(folder, minutes);
+        let notes = VersionNotes::default;
+        let mut made = vec![self.build_version(CANDLES, token, ids, notes(), vec![], write).await?];
         if !longer.is_empty() {
-            let write = move |folder: &Folder| {
-                write_daily_files(
-                    folder,
-                    INTERVALS,
-                    longer,
-                    |(_, candle)| candle.open_us,
-                    intervals::write,
-                )
-            };
-            made.push(
-                self.build_version(INTERVALS, token, BTreeMap::new(), Vec::new(), write).await?,
-            );
+            let (ids, write) = (IdsBySource::new(), |folder: &Folder| write_longer(folder, longer));
+            made.push(self.build_version(INTERVALS, token, ids, notes(), vec![], write).await?);
         }
         Ok(made)
     }
@@ -101,20 +81,38 @@ impl TableWriter {
     fn mark_boundary_minutes(&mut self, minutes: &[TableCandle], imported: &IdsBySource) {
         let Some(writing) = &mut self.writing else { return };
         for candle in minutes.iter().filter(|it| !it.complete) {
-            let (source, minute) = (candle.source(), candle.open_us / Interval::Minute.micros());
-            if imported.get(&source).is_some_and(|minutes| minutes.contains(minute)) {
+            let (source, minute) = (candle.source(), minute_of(candle.open_us));
+            if contains(imported, &source, minute) {
                 writing.boundary_minutes.entry(source).or_default().insert(minute);
             }
         }
     }
 
-    async fn quotes(&mut self, token: Token) -> Result<Option<VersionEntry>, WriterError> {
+    pub(super) async fn build_quotes_version(
+        &mut self,
+        token: Token,
+    ) -> Result<Option<VersionEntry>, WriterError> {
         let Some((rows, seconds)) = self.quotes.as_mut().and_then(NewQuotes::take) else {
             return Ok(None);
         };
         let write = move |folder: &Folder| {
             write_daily_files(folder, QUOTES, rows, |quote| quote.at_us, quotes::write)
         };
-        self.build_version(QUOTES, token, seconds, Vec::new(), write).await.map(Some)
+        let notes = VersionNotes::default();
+        self.build_version(QUOTES, token, seconds, notes, Vec::new(), write).await.map(Some)
     }
+}
+
+pub(super) fn write_minutes(
+    folder: &Folder,
+    rows: Vec<TableCandle>,
+) -> Result<Vec<DataFile>, WriterError> {
+    write_daily_files(folder, CANDLES, rows, |candle| candle.open_us, candles::write)
+}
+
+pub(super) fn write_longer(
+    folder: &Folder,
+    rows: Vec<(Interval, TableCandle)>,
+) -> Result<Vec<DataFile>, WriterError> {
+    write_daily_files(folder, INTERVALS, rows, |(_, candle)| candle.open_us, intervals::write)
 }

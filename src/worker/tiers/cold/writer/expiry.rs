@@ -4,7 +4,7 @@
 
 use super::{TableWriter, WriterError, spans};
 use crate::ingest::ids::IdSet;
-use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
+use crate::tiers::cold::versions::{IdsBySource, VersionEntry, VersionStore};
 use crate::tiers::cold::{CANDLES, PARQUET_TABLES, TRADES, partition_date};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::version::{DataFile, VersionNotes};
@@ -32,10 +32,10 @@ impl TableWriter {
         let Some(before) = self.first_retained_day().min(stated) else { return Ok(None) };
         for table in PARQUET_TABLES {
             let times = 0..before.0 * 1000;
-            let old = self
-                .versions()
-                .run_query(move |store| store.files_during(table, WallTime(u64::MAX), &times));
-            let old = old.await?;
+            let old = move |store: &mut VersionStore| {
+                store.files_during(table, WallTime(u64::MAX), &times)
+            };
+            let old = self.versions().run_query(old).await?;
             let files = old.chunk_by(|a, b| a.date == b.date).take(DAYS_PER_STEP).flatten();
             let files: Vec<DataFile> = files.cloned().collect();
             let Some(last_us) = files.iter().map(|it| it.last_us).max() else { continue };
@@ -50,19 +50,9 @@ impl TableWriter {
             }
             let through = partition_date(WallTime(last_us / 1000));
             tracing::info!(scope = %self.copier.scope, table, through, "removing days past the retention");
-            let notes = VersionNotes {
-                released: spans(released),
-                corrects: true,
-                ..VersionNotes::default()
-            };
-            let made = self.build_version_with_notes(
-                table,
-                token,
-                (IdsBySource::new(), notes),
-                files,
-                |_| Ok(Vec::new()),
-            );
-            return made.await.map(Some);
+            let notes =
+                VersionNotes { released: spans(released), corrects: true, ..Default::default() };
+            return self.build_replacement(table, token, notes, files, Vec::new()).await.map(Some);
         }
         Ok(None)
     }

@@ -4,7 +4,7 @@
 //! live trades come from the warm scope's own forks.
 
 use super::imported::stale_minutes;
-use super::{TableWriter, WriterError, WriterState, spans, write_trades};
+use super::{TableWriter, WriterError, WriterState, contains, spans, write_trades};
 use crate::ingest::ids::IdSet;
 use crate::replication::forks;
 use crate::scope::ScopeContext;
@@ -40,15 +40,14 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
         parts: &ScopeContext,
         others: Vec<RegionName>,
         forks_digest: Hash,
-    ) -> BoxFuture<'static, Result<Vec<ForkedVersion>, String>> {
+    ) -> BoxFuture<'static, Result<Vec<ForkedVersion>, TierError>> {
         let (sink, copier) = (parts.sink.clone(), Arc::clone(&self.copier));
         let known = self.writing.as_ref().map(|writing| writing.ids.clone()).unwrap_or_default();
         Box::pin(async move {
-            let records = forks::gather(&sink, &copier.regions, &others)
-                .await
-                .into_reviewed_records(forks_digest)?;
+            let fetched = forks::gather(&sink, &copier.regions, &others).await;
+            let records = fetched.into_reviewed_records(forks_digest)?;
             let imports = copier.versions.run_query(|store| store.imports()).await;
-            let imports = imports.map_err(|error| error.to_string())?.into_iter();
+            let imports = imports.map_err(WriterError::from)?.into_iter();
             let reverted = imports.filter(|it| it.reverted_by.is_some()).map(|it| it.id).collect();
             let mut found = Vec::new();
             for (region, entry, lacking) in lacking_trades(&known, reverted, &records) {
@@ -56,18 +55,13 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
                     (entry.version.files.iter().filter(|_| lacking > 0), Vec::new());
                 let wanted =
                     files.clone().map(|file| MissingFile::new(TRADES, file.clone())).collect();
-                copier.fetch_missing(wanted, Some(region)).await.map_err(|it| it.to_string())?;
+                copier.fetch_missing(wanted, Some(region)).await.map_err(WriterError::from)?;
                 for file in files {
-                    trades.extend(
-                        copier.read_trades(TRADES, file).await.map_err(|it| it.to_string())?,
-                    );
+                    let read = copier.read_trades(TRADES, file).await;
+                    trades.extend(read.map_err(|error| TierError::Data(error.into()))?);
                 }
                 let ids = entry.ids().map(|(source, ids)| (source.clone(), ids)).collect();
-                found.push(ForkedVersion {
-                    trades,
-                    ids,
-                    import: entry.version.notes.import.clone(),
-                });
+                found.push(ForkedVersion { trades, ids, import: entry.version.notes.import });
             }
             Ok(found)
         })
@@ -78,14 +72,14 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
         forked: &Vec<ForkedVersion>,
     ) -> Result<ForkMergeResult, TierError> {
         let Some(writing) = &mut self.writing else { return Ok(ForkMergeResult::default()) };
-        let mut taken = ForkMergeResult::default();
+        let mut result = ForkMergeResult::default();
         for version in forked {
-            taken.count_row(match version.import {
+            result.count_row(match version.import {
                 Some(_) => writing.merge_import(version.clone()),
                 None => writing.merge_trades(&version.trades),
             });
         }
-        Ok(taken)
+        Ok(result)
     }
 }
 
@@ -100,9 +94,7 @@ impl WriterState {
     }
 
     fn merge_import(&mut self, mut version: ForkedVersion) -> u64 {
-        let is_known =
-            |it: &TableTrade| self.ids.get(&it.source()).is_some_and(|ids| ids.contains(it.id));
-        version.trades.retain(|trade| !is_known(trade));
+        version.trades.retain(|trade| !contains(&self.ids, &trade.source(), trade.id));
         let gained = version.trades.len() as u64;
         if gained > 0 {
             for (source, ids) in &mut version.ids {
@@ -125,9 +117,8 @@ impl TableWriter {
         token: Token,
     ) -> Result<Option<VersionEntry>, WriterError> {
         let Some(writing) = &mut self.writing else { return Ok(None) };
-        let Some(ForkedVersion { trades, ids, import }) =
-            writing.merged_imports.as_mut().and_then(|it| it.pop_front())
-        else {
+        let next = writing.merged_imports.as_mut().and_then(|it| it.pop_front());
+        let Some(ForkedVersion { trades, ids, import }) = next else {
             writing.merged_imports = None;
             return Ok(None);
         };
@@ -142,19 +133,17 @@ impl TableWriter {
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
         self.copier.imports.work_available.notify_one(); // Trigger the rebuild of the batch's candles.
-        self.build_version_with_notes(TRADES, token, (ids, notes), Vec::new(), write)
-            .await
-            .map(Some)
+        self.build_version(TRADES, token, ids, notes, Vec::new(), write).await.map(Some)
     }
 }
 
 /// Returns the result that merging these forked records would have, without merging them.
 pub fn preview_fork_merge(known: &IdsBySource, records: &[(RegionName, Bytes)]) -> ForkMergeResult {
-    let mut taken = ForkMergeResult::default();
-    lacking_trades(known, BTreeSet::new(), records)
-        .iter()
-        .for_each(|(.., lacking)| taken.count_row(*lacking));
-    taken
+    let mut result = ForkMergeResult::default();
+    for (.., lacking) in lacking_trades(known, BTreeSet::new(), records) {
+        result.count_row(lacking);
+    }
+    result
 }
 
 /// Returns each forked version of `trades` with the number of its trades that are not in `known`. The number is zero

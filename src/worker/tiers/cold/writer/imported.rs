@@ -2,19 +2,18 @@
 //!
 //! Rows are compared and encoded on a blocking thread. A failed job changes nothing and does not stop the writer.
 
-use super::{TableWriter, WriterError, spans, write_trades};
+use super::{TableWriter, WriterError, spans, to_write, write_trades};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
-use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob, ImportJobResult};
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
+use crate::tiers::cold::{TRADES, minute_of};
 use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::import::compare::{
     ImportComparison, MARGIN_US, NearbyTrades, TableIds, compare,
 };
-use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
@@ -22,7 +21,6 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::ImportedRows;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Time budget for one step of a long job, because live trades and the lease wait for each step.
@@ -61,15 +59,14 @@ impl TableWriter {
                         made
                     }
                     // Nothing was written, so reply now. A disconnected client will retry.
-                    unchanged => answer
-                        .send(unchanged.map(|(_, reply)| reply))
-                        .map(|()| Vec::new())
-                        .unwrap_or_default(),
+                    unchanged => {
+                        let _ = answer.send(unchanged.map(|(_, reply)| reply));
+                        Vec::new()
+                    }
                 }
             }
         };
-        let rows = made.iter().flat_map(VersionEntry::encode).collect();
-        Ok(PendingWrite { rows, count: made.len() as u32, ..PendingWrite::default() })
+        Ok(to_write(&made))
     }
 
     pub(super) fn reply_to_import(&mut self) {
@@ -119,15 +116,14 @@ impl TableWriter {
         });
         let (files, ownership) = read.await.map_err(WriterError::from)?;
         let own = note.as_ref().map(|note| ownership.of(Some(&note.id))).unwrap_or_default();
-        let folder = Arc::clone(&self.copier.folder);
-        let sift = move || {
+        let compare_with_table = move |folder: &Folder| {
             // If the table has no ids of these sources, it has none of their rows, so no file needs to be read.
             let files = if stored_ids.is_empty() { &[] } else { &files[..] };
-            let nearby = read_nearby(&folder, files, &selection, &batch.groups, unwritten)?;
+            let nearby = read_nearby(folder, files, &selection, &batch.groups, unwritten)?;
             additions(batch, nearby, &stored_ids, &own)
         };
         let Additions { trades, ids, mut stale, counts } =
-            self.versions().run_blocking(sift).await.ok_or(WriterError::Stopped)??;
+            self.run_blocking(compare_with_table).await??;
         let added =
             counts.iter().filter(|it| it.new > 0).map(|it| (it.source.clone(), it.new)).collect();
         let reply = ImportJobResult { rows: counts, has_more: false };
@@ -142,9 +138,7 @@ impl TableWriter {
         let stale = if is_tracked { spans(stale) } else { BTreeMap::new() };
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
-        let made = self
-            .build_version_with_notes(TRADES, token, (ids.clone(), notes), Vec::new(), write)
-            .await?;
+        let made = self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
         if let Some(writing) = &mut self.writing {
             writing.removal = None;
             writing.last_imported.extend(lasts);
@@ -224,10 +218,8 @@ fn additions(
         }
         if !new.is_empty() {
             all.stale.insert(source.clone(), stale_minutes(new.iter().map(|it| it.at_us)));
-            all.ids.insert(
-                source,
-                ids.iter().map(|it| IdRange { first: it.first, last: it.last }).collect(),
-            );
+            let ranges = ids.iter().map(|it| IdRange { first: it.first, last: it.last });
+            all.ids.insert(source, ranges.collect());
         }
         if all.trades.is_empty() {
             std::mem::swap(&mut all.trades, &mut new);
@@ -241,12 +233,10 @@ fn additions(
 /// Returns the minutes that contain the given times, extended by [`MARGIN_MINUTES`] on both sides.
 pub(super) fn stale_minutes(times_us: impl Iterator<Item = u64>) -> IdSet {
     let (mut minutes, mut previous) = (IdSet::new(), None);
-    for minute in times_us.map(|at_us| at_us / Interval::Minute.micros()) {
+    for minute in times_us.map(minute_of) {
         if previous.replace(minute) != Some(minute) {
-            minutes.insert_range(IdRange {
-                first: minute.saturating_sub(MARGIN_MINUTES),
-                last: minute + MARGIN_MINUTES,
-            });
+            let first = minute.saturating_sub(MARGIN_MINUTES);
+            minutes.insert_range(IdRange { first, last: minute + MARGIN_MINUTES });
         }
     }
     minutes

@@ -2,18 +2,16 @@
 //!
 //! A candle's completeness depends on the trades just before and after it, which can be arbitrarily far away in time.
 
-use super::{TableWriter, WriterError};
+use super::{TableWriter, WriterError, contains};
 use crate::ingest::ids::IdSet;
-use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{IdsBySource, VersionStore};
+use crate::tiers::cold::{TRADES, minute_of};
 use cryptorun_archive::import::batch::is_synthetic_id;
-use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::time::WallTime;
-use std::sync::Arc;
 
 impl TableWriter {
     /// Extends `stale`, the minutes of the `changed` trades, with the minutes of stored trades that have adjacent ids.
@@ -25,47 +23,35 @@ impl TableWriter {
         let (stored, mut wanted) =
             (self.versions().run_query(|store| store.ids(TRADES)).await?, IdsBySource::new());
         for (source, changed) in changed {
-            let beside = changed
-                .ranges()
-                .filter(|ids| !is_synthetic_id(ids.last))
-                .flat_map(|ids| [ids.first.wrapping_sub(1), ids.last + 1]);
-            let beside = beside.filter(|id| {
-                !is_synthetic_id(*id) && stored.get(source).is_some_and(|ids| ids.contains(*id))
-            });
+            let numbered = changed.ranges().filter(|ids| !is_synthetic_id(ids.last));
+            let beside = numbered.flat_map(|ids| [ids.first.wrapping_sub(1), ids.last + 1]);
+            let beside =
+                beside.filter(|id| !is_synthetic_id(*id) && contains(&stored, source, *id));
             let known = self.writing.as_ref().and_then(|it| it.last_imported.get(source));
             for id in beside {
                 match known.filter(|(known, _)| *known == id) {
                     Some((_, at_us)) => {
-                        stale.entry(source.clone()).or_default().insert(minute(*at_us))
+                        stale.entry(source.clone()).or_default().insert(minute_of(*at_us))
                     }
                     None => wanted.entry(source.clone()).or_default().insert(id),
                 };
             }
         }
         let minutes = || wanted.keys().filter_map(|source| stale.get(source));
-        let Some((first, last)) =
-            minutes().filter_map(IdSet::first).min().zip(minutes().filter_map(IdSet::last).max())
-        else {
-            return Ok(());
-        };
+        let Some(first) = minutes().filter_map(IdSet::first).min() else { return Ok(()) };
+        let last = minutes().filter_map(IdSet::last).max().unwrap_or(first);
         let all = |store: &mut VersionStore| {
             store.files_during(TRADES, WallTime(u64::MAX), &(0..u64::MAX))
         };
         let mut files = self.versions().run_query(all).await?;
         files.sort_by_key(|file| {
-            first
-                .saturating_sub(minute(file.last_us))
-                .max(minute(file.first_us).saturating_sub(last))
+            let before = first.saturating_sub(minute_of(file.last_us));
+            before.max(minute_of(file.first_us).saturating_sub(last))
         });
-        let folder = Arc::clone(&self.copier.folder);
-        let found = self
-            .versions()
-            .run_blocking(move || find_trade_minutes(&folder, &files, wanted))
-            .await
-            .ok_or(WriterError::Stopped)??;
-        found
-            .into_iter()
-            .for_each(|(source, minutes)| stale.entry(source).or_default().insert_all(&minutes));
+        let found = self.run_blocking(move |folder| find_trade_minutes(folder, &files, wanted));
+        for (source, minutes) in found.await?? {
+            stale.entry(source).or_default().insert_all(&minutes);
+        }
         Ok(())
     }
 }
@@ -90,14 +76,10 @@ fn find_trade_minutes(
             for run in trades.chunk_by(TableTrade::has_same_source) {
                 let Some(ids) = wanted.get_mut(&run[0].source()) else { continue };
                 for trade in run.iter().filter(|trade| ids.remove(trade.id)) {
-                    minutes.entry(trade.source()).or_default().insert(minute(trade.at_us));
+                    minutes.entry(trade.source()).or_default().insert(minute_of(trade.at_us));
                 }
             }
         }
     }
     Ok(minutes)
-}
-
-fn minute(at_us: u64) -> u64 {
-    at_us / Interval::Minute.micros()
 }

@@ -3,8 +3,9 @@
 //! Minutes with live trades come from the warm tier. They are rebuilt only if they contain or adjoin imported trades,
 //! and only once the table is proven to have all of their live trades.
 
+use super::datasets::{write_longer, write_minutes};
 use super::imported::STEP_TIME;
-use super::{TableWriter, WriterError, spans, write_daily_files};
+use super::{TableWriter, WriterError, contains, spans};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
 use crate::storage::fenced_log::proofs::SourceProof;
@@ -14,8 +15,8 @@ use crate::tiers::cold::import::ImportJobResult;
 use crate::tiers::cold::versions::{IdsBySource, STALE_MINUTES, VersionEntry, VersionStore};
 use crate::tiers::cold::{CANDLES, INTERVALS, TRADES};
 use crate::tiers::quality;
-use cryptorun_archive::candles::{self, TableCandle};
-use cryptorun_archive::intervals::{self, Interval};
+use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::series::{self, MinuteSum};
 use cryptorun_archive::trades::TableTrade;
@@ -24,7 +25,6 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Instant;
 
 /// Row budget for one step. A day with more trades is rebuilt in parts.
@@ -82,36 +82,27 @@ impl TableWriter {
         token: Token,
     ) -> Result<(Vec<VersionEntry>, ImportJobResult), WriterError> {
         let now_us = self.clock.wall().0 * 1000;
-        let seams = self
-            .writing
-            .as_mut()
-            .map(|it| std::mem::take(&mut it.boundary_minutes))
-            .unwrap_or_default();
+        let boundaries = self.writing.as_mut().map(|it| std::mem::take(&mut it.boundary_minutes));
+        let boundaries = boundaries.unwrap_or_default();
         let proofs = self.prover.iter().flat_map(|prover| {
             let proof = |(source, proof): (&Source, &SourceProof)| {
                 (source.to_string(), (proof.proven_to, prover.ledger().not_issued(source)))
             };
             prover.proofs().sources().map(proof).collect::<Vec<_>>()
         });
-        let (proofs, again) = (proofs.collect(), seams.clone());
-        let Some(step) = self
-            .versions()
-            .run_query(move |store| RebuildStep::plan(store, again, proofs, now_us))
-            .await?
-        else {
+        let (proofs, again) = (proofs.collect(), boundaries.clone());
+        let plan = move |store: &mut VersionStore| RebuildStep::plan(store, again, proofs, now_us);
+        let Some(step) = self.versions().run_query(plan).await? else {
             return Ok(Default::default());
         };
-        let folder = Arc::clone(&self.copier.folder);
-        let run = self.versions().run_blocking(move || step.run(&folder)).await;
-        let (changes, rebuilt, has_more) = run.ok_or(WriterError::Stopped)??;
+        let (changes, rebuilt, has_more) =
+            self.run_blocking(move |folder| step.run(folder)).await??;
         if let Some(writing) = &mut self.writing {
-            let left = seams.into_iter().map(|(source, it)| {
-                (rebuilt.get(&source).map_or(it.clone(), |done| it.without(done)), source)
-            });
-            writing.boundary_minutes.extend(
-                left.filter(|(minutes, _)| !minutes.is_empty())
-                    .map(|(minutes, source)| (source, minutes)),
-            );
+            for (source, minutes) in boundaries {
+                let left =
+                    rebuilt.get(&source).map_or(minutes.clone(), |done| minutes.without(done));
+                writing.boundary_minutes.extend((!left.is_empty()).then_some((source, left)));
+            }
         }
         let mut made = Vec::new();
         if rebuilt.values().all(IdSet::is_empty) {
@@ -119,32 +110,13 @@ impl TableWriter {
         }
         for (table, Change { files, replaced }) in [CANDLES, INTERVALS].into_iter().zip(changes) {
             if !files.is_empty() || !replaced.is_empty() {
-                let notes =
-                    VersionNotes { corrects: !replaced.is_empty(), ..VersionNotes::default() };
-                made.push(
-                    self.build_version_with_notes(
-                        table,
-                        token,
-                        (IdsBySource::new(), notes),
-                        replaced,
-                        |_| Ok(files),
-                    )
-                    .await?,
-                );
+                let notes = VersionNotes { corrects: !replaced.is_empty(), ..Default::default() };
+                made.push(self.build_replacement(table, token, notes, replaced, files).await?);
             }
         }
         // Record this in the `trades` table, to keep it ordered with the versions that marked the minutes stale.
         let notes = VersionNotes { rebuilt: spans(rebuilt), ..VersionNotes::default() };
-        made.push(
-            self.build_version_with_notes(
-                TRADES,
-                token,
-                (IdsBySource::new(), notes),
-                Vec::new(),
-                |_| Ok(Vec::new()),
-            )
-            .await?,
-        );
+        made.push(self.build_replacement(TRADES, token, notes, Vec::new(), Vec::new()).await?);
         Ok((made, ImportJobResult { rows: Vec::new(), has_more }))
     }
 }
@@ -152,12 +124,12 @@ impl TableWriter {
 impl RebuildStep {
     fn plan(
         store: &VersionStore,
-        seams: IdsBySource,
+        boundaries: IdsBySource,
         proofs: BTreeMap<String, (WallTime, IdSet)>,
         now_us: u64,
     ) -> Result<Option<Self>, StoreError> {
         let (mut stale, latest) = (store.ids(STALE_MINUTES)?, WallTime(u64::MAX));
-        seams
+        boundaries
             .into_iter()
             .for_each(|(source, minutes)| stale.entry(source).or_default().insert_all(&minutes));
         let first_from = |minute: u64| {
@@ -172,9 +144,8 @@ impl RebuildStep {
             let mut trades = store.files_during(TRADES, latest, &times)?;
             for file in &trades {
                 if rows >= ROWS_PER_STEP {
-                    times.end = times
-                        .end
-                        .min(Interval::Minute.floor(file.first_us).max(times.start + MINUTE_US));
+                    let cut = Interval::Minute.floor(file.first_us).max(times.start + MINUTE_US);
+                    times.end = times.end.min(cut);
                 }
                 rows += file.rows;
             }
@@ -231,11 +202,8 @@ impl RebuildStep {
         let selection = Selection::of_sources(day.stale.keys());
         let mut files = Vec::new();
         for file in &day.minutes {
-            files.push((
-                file,
-                Scanner::open(folder.open_file(CANDLES, file)?)?
-                    .candles(Interval::Minute, &selection)?,
-            ));
+            let mut scanner = Scanner::open(folder.open_file(CANDLES, file)?)?;
+            files.push((file, scanner.candles(Interval::Minute, &selection)?));
         }
         let mut stored: Vec<TableCandle> =
             files.iter().flat_map(|(_, rows)| rows.iter().cloned()).collect();
@@ -243,18 +211,15 @@ impl RebuildStep {
         let (mut new, mut waiting) = (Vec::new(), IdsBySource::new());
         // Candles from the warm tier are replaced only for the minutes in `joined`.
         let (mut with_live, mut joined) = (IdsBySource::new(), IdsBySource::new());
-        for ((source, minute), summed) in
-            self.sum_trades(folder, day, &selection.during(day.times.clone()))?
-        {
+        let sums = self.sum_trades(folder, day, &selection.during(day.times.clone()))?;
+        for ((source, minute), summed) in sums {
             if !summed.has_live {
-                new.push(summed.sum.finish(|id| has(&self.stored, &source, id)));
+                new.push(summed.sum.finish(|id| contains(&self.stored, &source, id)));
                 continue;
             }
             with_live.entry(source.clone()).or_default().insert(minute);
-            match self
-                .rebuild_live_minute(&source, summed, &stored)
-                .filter(|_| has(&day.stale, &source, minute))
-            {
+            let rebuilt = self.rebuild_live_minute(&source, summed, &stored);
+            match rebuilt.filter(|_| contains(&day.stale, &source, minute)) {
                 Some(LiveMinuteRebuild::Ready(candle)) => {
                     joined.entry(source).or_default().insert(minute);
                     new.push(*candle);
@@ -267,8 +232,8 @@ impl RebuildStep {
         }
         let is_rebuilt = |candle: &TableCandle| {
             let (source, minute) = (candle.source(), candle.open_us / MINUTE_US);
-            has(&joined, &source, minute)
-                || [&day.stale, &self.live, &with_live].map(|it| has(it, &source, minute))
+            contains(&joined, &source, minute)
+                || [&day.stale, &self.live, &with_live].map(|it| contains(it, &source, minute))
                     == [true, false, false]
         };
         new.retain(is_rebuilt);
@@ -289,13 +254,7 @@ impl RebuildStep {
                 minutes.replaced.push(file.clone());
             }
             new.sort_by(|a, b| (a.key(), a.revision).cmp(&(b.key(), b.revision)));
-            minutes.files.extend(write_daily_files(
-                folder,
-                CANDLES,
-                new,
-                |it| it.open_us,
-                candles::write,
-            )?);
+            minutes.files.extend(write_minutes(folder, new)?);
         }
         self.rebuild_longer(folder, day, &kept, changed, longer)?;
         Ok(waiting)
@@ -351,13 +310,7 @@ impl RebuildStep {
         rows.sort_by(|(a, one), (b, other)| {
             (a.as_str(), one.key(), one.revision).cmp(&(b.as_str(), other.key(), other.revision))
         });
-        longer.files.extend(write_daily_files(
-            folder,
-            INTERVALS,
-            rows,
-            |(_, it)| it.open_us,
-            intervals::write,
-        )?);
+        longer.files.extend(write_longer(folder, rows)?);
         Ok(())
     }
 
@@ -385,11 +338,12 @@ impl RebuildStep {
         let beside =
             ids.iter().flat_map(|ids| [ids.first.wrapping_sub(1), ids.last.wrapping_add(1)]);
         let is_touched = has_imported
-            || old.is_some() && beside.clone().any(|id| has(&self.imported, source, id));
+            || old.is_some() && beside.clone().any(|id| contains(&self.imported, source, id));
         let was_touched = old.is_some_and(|old| {
             old.trades > candle.trades
                 || old.complete
-                    && ids.is_some_and(|it| !has(&self.stored, source, it.first.wrapping_sub(1)))
+                    && ids
+                        .is_some_and(|it| !contains(&self.stored, source, it.first.wrapping_sub(1)))
         });
         let (end_us, none) = (candle.open_us + MINUTE_US, IdSet::new());
         let (proven_to, not_issued) =
@@ -397,11 +351,8 @@ impl RebuildStep {
         if self.proofs.contains_key(source) && proven_to.0 * 1000 < end_us {
             return is_touched.then_some(LiveMinuteRebuild::Waiting);
         }
-        let held = self
-            .stored
-            .get(source)
-            .unwrap_or(&none)
-            .within(&IdSet::span(0, i64::MAX.cast_unsigned()));
+        let held = self.stored.get(source).unwrap_or(&none);
+        let held = held.within(&IdSet::span(0, i64::MAX.cast_unsigned()));
         let complete =
             ids.is_some_and(|ids| quality::is_complete(ids, end_us, &held, not_issued, proven_to));
         let candle = TableCandle { complete, revision: old.map_or(0, |it| it.revision), ..candle };
@@ -448,10 +399,6 @@ impl RebuildStep {
 /// Returns the key of the `interval` candle that contains `candle`'s open time.
 fn key(interval: Interval, candle: &TableCandle) -> IntervalKey {
     (interval, candle.source(), interval.floor(candle.open_us))
-}
-
-fn has(sets: &IdsBySource, source: &str, number: u64) -> bool {
-    sets.get(source).is_some_and(|set| set.contains(number))
 }
 
 fn read_all(

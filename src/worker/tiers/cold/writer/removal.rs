@@ -4,7 +4,8 @@
 //! The work is done in bounded steps. Each step is one version, so another writer can continue it.
 
 use super::imported::{STEP_TIME, stale_minutes};
-use super::{TableWriter, WriterError, spans};
+use super::repairs::write_remainder;
+use super::{TableWriter, WriterError, contains, spans};
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportJobResult};
@@ -16,7 +17,6 @@ use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Instant;
 
 /// A removal in progress.
@@ -50,9 +50,8 @@ impl TableWriter {
             Ok((store.versions_of_import(&id)?.pop(), store.ownership()?.of(Some(&id))))
         });
         let (last, ids) = read.await.map_err(WriterError::from)?;
-        let last = last
-            .and_then(|it| it.version.notes.import)
-            .ok_or_else(|| BatchImportError::NoImport(note.id.clone()))?;
+        let last = last.and_then(|it| it.version.notes.import);
+        let last = last.ok_or_else(|| BatchImportError::NoImport(note.id.clone()))?;
         if last.reverts && ids.is_empty() {
             return Ok(Default::default());
         }
@@ -89,10 +88,8 @@ impl TableWriter {
         let candidates = self.versions().run_query(move |store| {
             let (mut days, mut files) = (BTreeSet::new(), Vec::new());
             for import in BTreeSet::from_iter(store.ownership()?.owners(&ids)) {
-                let versions = store.versions_of_import(&import)?;
-                days.extend(
-                    versions.into_iter().flat_map(|it| it.version.files).map(|file| file.date),
-                );
+                let versions = store.versions_of_import(&import)?.into_iter();
+                days.extend(versions.flat_map(|it| it.version.files).map(|file| file.date));
             }
             for day in days {
                 files.extend(store.live_files_of(TRADES, &day)?.into_iter().map(|kept| kept.file));
@@ -103,13 +100,9 @@ impl TableWriter {
         let selection = Selection::of_sources(removal.ids.keys());
         candidates
             .retain(|file| selection.may_be_in_file(file) && !removal.checked.contains(&file.hash));
-        let (folder, ids) = (Arc::clone(&self.copier.folder), removal.ids.clone());
-        let run = self
-            .versions()
-            .run_blocking(move || Removed::from_files(&folder, candidates, &ids))
-            .await;
-        let Removed { replaced, files, rows, ids, mut stale, checked, has_more } =
-            run.ok_or(WriterError::Stopped)??;
+        let ids = removal.ids.clone();
+        let run = self.run_blocking(move |folder| Removed::from_files(folder, candidates, &ids));
+        let Removed { replaced, files, rows, ids, mut stale, checked, has_more } = run.await??;
         removal.checked.extend(checked.into_iter().chain(files.iter().map(|file| file.hash)));
         if note.is_none() && !rows.is_empty() {
             tracing::warn!(scope = %self.copier.scope, ?rows, "live trades replace imported rows with the same ids");
@@ -124,11 +117,7 @@ impl TableWriter {
             stale: spans(stale),
             ..VersionNotes::default()
         };
-        let made = self
-            .build_version_with_notes(TRADES, token, (IdsBySource::new(), notes), replaced, |_| {
-                Ok(files)
-            })
-            .await?;
+        let made = self.build_replacement(TRADES, token, notes, replaced, files).await?;
         if let Some(writing) = &mut self.writing {
             writing.release(&released);
             // Exclude released ids from later steps, because live trades may have reused them by then.
@@ -172,40 +161,27 @@ impl Removed {
         while let Some(trades) = scanner.trades(&selection)? {
             for run in trades.chunk_by(TableTrade::has_same_source) {
                 let source = run[0].source();
-                let found =
-                    run.iter().filter(|it| ids.get(&source).is_some_and(|ids| ids.contains(it.id)));
-                let found: Vec<&TableTrade> = found.collect();
+                let found: Vec<_> = run.iter().filter(|it| contains(ids, &source, it.id)).collect();
                 if found.is_empty() {
                     continue;
                 }
                 count += found.len() as u64;
                 *self.rows.entry(source.clone()).or_default() += found.len() as u64;
-                self.stale
-                    .entry(source.clone())
-                    .or_default()
-                    .insert_all(&stale_minutes(found.iter().map(|it| it.at_us)));
+                let stale = stale_minutes(found.iter().map(|it| it.at_us));
+                self.stale.entry(source.clone()).or_default().insert_all(&stale);
                 // Time-based ids are released as whole ranges in the last step.
                 let released = self.ids.entry(source).or_default();
-                found
-                    .iter()
-                    .filter(|it| !is_synthetic_id(it.id))
-                    .for_each(|it| _ = released.insert(it.id));
+                for trade in found.iter().filter(|it| !is_synthetic_id(it.id)) {
+                    released.insert(trade.id);
+                }
             }
         }
         if count > 0 && count < file.rows {
             let is_removed = |it: &TableTrade| {
-                selection.has_source(&it.venue, &it.symbol)
-                    && ids.get(&it.source()).is_some_and(|ids| ids.contains(it.id))
+                selection.has_source(&it.venue, &it.symbol) && contains(ids, &it.source(), it.id)
             };
             let (bytes, rows) = trades::filter(input, |it| !is_removed(it))?;
-            let rest = DataFile {
-                hash: Hash::of(&bytes),
-                bytes: bytes.len() as u64,
-                rows,
-                ..file.clone()
-            };
-            folder.put(TRADES, &rest, &bytes)?;
-            self.files.push(rest);
+            self.files.push(write_remainder(folder, &file, &bytes, rows)?);
         }
         self.replaced.extend((count > 0).then_some(file));
         Ok(())

@@ -1,13 +1,11 @@
 //! Builds versions that change existing rows, by removing lost files or replacing corrected trades.
 
 use super::{TableWriter, WriterError, spans, to_table_trade, write_daily_files};
-use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::scope::conflict::Conflict;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::versions::{TableFile, VersionEntry};
+use crate::tiers::cold::versions::{IdsBySource, TableFile, VersionEntry};
 use crate::tiers::cold::{TABLES, TRADES, partition_date};
-use bytes::Bytes;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::trades::{self, TableTrade};
@@ -16,10 +14,7 @@ use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
-type Ids = BTreeMap<String, IdSet>;
+use std::collections::BTreeSet;
 
 impl TableWriter {
     /// Returns the version that removes the files marked as lost, and releases their trade ids.
@@ -35,21 +30,17 @@ impl TableWriter {
             // Older releases would still count released ids as present.
             let releases = table == TRADES
                 && self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
-            let released = if releases { self.ids_only_in(&lost).await? } else { Ids::new() };
+            let released =
+                if releases { self.ids_only_in(&lost).await? } else { IdsBySource::new() };
             self.writing.iter_mut().for_each(|writing| writing.release(&released));
             let notes = VersionNotes { released: spans(released), ..VersionNotes::default() };
-            return self
-                .build_version_with_notes(table, token, (Ids::new(), notes), lost, |_| {
-                    Ok(Vec::new())
-                })
-                .await
-                .map(Some);
+            return self.build_replacement(table, token, notes, lost, Vec::new()).await.map(Some);
         }
         Ok(None)
     }
 
     /// Returns the ids that were added for the days of the `lost` files and that no remaining file contains.
-    pub(super) async fn ids_only_in(&self, lost: &[DataFile]) -> Result<Ids, WriterError> {
+    pub(super) async fn ids_only_in(&self, lost: &[DataFile]) -> Result<IdsBySource, WriterError> {
         let lost: BTreeSet<DataFile> = lost.iter().cloned().collect();
         let read = self.versions().run_query(move |store| {
             let (mut writers, mut remaining) = (Vec::new(), Vec::new());
@@ -64,14 +55,14 @@ impl TableWriter {
             remaining.retain(|file| !lost.contains(file));
             Ok((writers, remaining))
         });
-        let ((writers, remaining), folder) = (read.await?, Arc::clone(&self.copier.folder));
-        let subtract = move || {
+        let (writers, remaining) = read.await?;
+        let subtract = move |folder: &Folder| {
             let mut ids = ids_of(writers.iter());
             for file in remaining {
                 // If this file is unreadable too, assume that it has every id of the versions that overlap it in time.
                 let overlaps =
                     |it: &DataFile| it.first_us <= file.last_us && file.first_us <= it.last_us;
-                let held = ids_in(&folder, &file).unwrap_or_else(|_| {
+                let held = ids_in(folder, &file).unwrap_or_else(|_| {
                     ids_of(writers.iter().filter(|it| it.version.files.iter().any(overlaps)))
                 });
                 for (source, held) in held {
@@ -81,7 +72,7 @@ impl TableWriter {
             ids.retain(|_, ids| !ids.is_empty());
             ids
         };
-        self.versions().run_blocking(subtract).await.ok_or(WriterError::Stopped)
+        self.run_blocking(subtract).await
     }
 
     /// Returns the version that replaces the next stored row whose payload lost a conflict.
@@ -91,11 +82,10 @@ impl TableWriter {
     ) -> Result<Option<VersionEntry>, WriterError> {
         while let Some(Conflict { kept, other, .. }) = self.corrections.last().cloned() {
             let times = [kept.at_us, other.at_us];
+            let days = BTreeSet::from(times.map(|at_us| partition_date(WallTime(at_us / 1000))));
             let files = self.versions().run_query(move |store| {
                 let mut files = Vec::new();
-                for date in
-                    BTreeSet::from(times.map(|at_us| partition_date(WallTime(at_us / 1000))))
-                {
+                for date in days {
                     files.extend(store.live_files_of(TRADES, &date)?);
                 }
                 Ok(files)
@@ -105,29 +95,18 @@ impl TableWriter {
             };
             let files: Vec<DataFile> =
                 files.await?.into_iter().filter(spans).map(|kept| kept.file).collect();
-            let (right, folder) = (to_table_trade(&kept), Arc::clone(&self.copier.folder));
-            let rewrite = move || {
-                files
-                    .into_iter()
-                    .find_map(|it| rewrite(&folder, it, &right).transpose())
-                    .transpose()
+            let right = to_table_trade(&kept);
+            let rewrite = move |folder: &Folder| {
+                files.into_iter().find_map(|it| rewrite(folder, it, &right).transpose())
             };
-            match self.versions().run_blocking(rewrite).await.ok_or(WriterError::Stopped)? {
+            match self.run_blocking(rewrite).await?.transpose() {
                 Ok(None) => drop(self.corrections.pop()),
                 Ok(Some((wrong, files))) => {
                     tracing::info!(source = %kept.source, id = kept.id, "trade corrected in its table");
                     let notes = VersionNotes { corrects: true, ..VersionNotes::default() };
                     // The correction stays queued until a later pass finds the stored row correct.
-                    return self
-                        .build_version_with_notes(
-                            TRADES,
-                            token,
-                            (Ids::new(), notes),
-                            vec![wrong],
-                            |_| Ok(files),
-                        )
-                        .await
-                        .map(Some);
+                    let version = self.build_replacement(TRADES, token, notes, vec![wrong], files);
+                    return version.await.map(Some);
                 }
                 Err(error) => {
                     tracing::warn!(source = %kept.source, id = kept.id, %error, "a correction waits for its file");
@@ -155,22 +134,25 @@ fn rewrite(
     let mut files =
         write_daily_files(folder, TRADES, vec![right.clone()], |trade| trade.at_us, trades::write)?;
     if rows > 0 {
-        let rest =
-            DataFile { hash: Hash::of(&bytes), bytes: bytes.len() as u64, rows, ..file.clone() };
-        folder.put(TRADES, &rest, &bytes)?;
-        files.push(rest);
+        files.push(write_remainder(folder, &file, &bytes, rows)?);
     }
     Ok(Some((file, files)))
 }
 
-fn read(folder: &Folder, file: &DataFile) -> Result<Bytes, FileError> {
-    Ok(folder
-        .read(TRADES, &file.path(), 0, usize::try_from(file.bytes).unwrap_or(usize::MAX))?
-        .into())
+/// Writes `bytes`, the `rows` trades that remain of `original` after others were removed, as a new file.
+pub(super) fn write_remainder(
+    folder: &Folder,
+    original: &DataFile,
+    bytes: &[u8],
+    rows: u64,
+) -> std::io::Result<DataFile> {
+    let (hash, len) = (Hash::of(bytes), bytes.len() as u64);
+    let rest = DataFile { hash, bytes: len, rows, ..original.clone() };
+    folder.put(TRADES, &rest, bytes).map(|()| rest)
 }
 
-fn ids_of<'a>(entries: impl Iterator<Item = &'a VersionEntry>) -> Ids {
-    let mut all = Ids::new();
+fn ids_of<'a>(entries: impl Iterator<Item = &'a VersionEntry>) -> IdsBySource {
+    let mut all = IdsBySource::new();
     for (source, ids) in entries.flat_map(VersionEntry::ids) {
         all.entry(source.clone()).or_default().insert_all(&ids);
     }
@@ -178,15 +160,14 @@ fn ids_of<'a>(entries: impl Iterator<Item = &'a VersionEntry>) -> Ids {
 }
 
 /// Returns the trade ids in a file. Imported rows without ids cover the whole time range from the first to the last.
-fn ids_in(folder: &Folder, file: &DataFile) -> Result<Ids, FileError> {
-    let mut all = Ids::new();
-    trades::read_row_groups(read(folder, file)?, file.hash, |trades| {
+fn ids_in(folder: &Folder, file: &DataFile) -> Result<IdsBySource, FileError> {
+    let mut all = IdsBySource::new();
+    trades::read_row_groups(folder.read_whole(TRADES, file)?, file.hash, |trades| {
         for trade in trades {
             let ids = all.entry(trade.source()).or_default();
-            let near = ids
-                .last()
-                .filter(|last| is_synthetic_id(*last) && is_synthetic_id(trade.id))
-                .unwrap_or(trade.id);
+            let near =
+                ids.last().filter(|last| is_synthetic_id(*last) && is_synthetic_id(trade.id));
+            let near = near.unwrap_or(trade.id);
             ids.insert_range(IdRange { first: near.min(trade.id), last: near.max(trade.id) });
         }
         Ok(())

@@ -38,10 +38,8 @@ pub fn is_same(a: &Trade, b: &Trade) -> bool {
     };
     let price = equal(a.price, a.price_scale, b.price, b.price_scale);
     let qty = equal(a.qty, a.qty_scale, b.qty, b.qty_scale);
-    price
-        && qty
-        && a.taker == b.taker
-        && a.at_us.abs_diff(b.at_us) <= a.source.venue.time_tolerance_us()
+    let time = a.at_us.abs_diff(b.at_us) <= a.source.venue.time_tolerance_us();
+    price && qty && time && a.taker == b.taker
 }
 
 impl HotTier {
@@ -54,13 +52,10 @@ impl HotTier {
     ) -> Resolution {
         let (source, id, here) = (&own.source, own.id, &self.parts.region);
         let times_us = own.at_us.min(other.at_us)..=own.at_us.max(other.at_us);
-        let listed = self
-            .parts
-            .history
-            .trades_by_id(source, IdRange { first: id, last: id }, times_us)
-            .await;
+        let ids = IdRange { first: id, last: id };
+        let listed = self.parts.history.trades_by_id(source, ids, times_us).await;
         let listed = listed.map(|listed| listed.trades.into_iter().next()).unwrap_or_else(|why| {
-            tracing::warn!(%source, id, why, "the venue's history does not have this trade");
+            tracing::warn!(%source, id, why = why.to_string(), "the venue's history does not have this trade");
             None
         });
         let (decided_by, kept, by) = match (listed, &self.parts.conflicts) {
@@ -81,11 +76,9 @@ impl HotTier {
         let outcome = winner.as_ref().map_or("both are kept for review".to_owned(), |it| {
             format!("{by} {}", format_trade(it))
         });
-        let conflict = format!(
-            "{source} {id} is {} in {here} and {} in {region}; {outcome}",
-            format_trade(&own),
-            format_trade(&other)
-        );
+        let [ours, theirs] = [&own, &other].map(format_trade);
+        let conflict =
+            format!("{source} {id} is {ours} in {here} and {theirs} in {region}; {outcome}");
         let other = if is_same(&kept, &other) { own } else { other };
         let found_at = self.parts.session.cluster_time();
         self.ledger.add_conflict(conflict::Conflict { kept, other, decided_by, found_at });

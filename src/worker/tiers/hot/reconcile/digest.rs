@@ -57,27 +57,19 @@ pub fn split_range(span: IdRange) -> Vec<IdRange> {
         return Vec::new();
     }
     let blocks = (last - first + 1).div_ceil(SPLIT_FACTOR);
-    let part = |from: u64| IdRange {
-        first: (from * BLOCK_IDS).max(span.first),
-        last: from
-            .saturating_add(blocks)
-            .saturating_mul(BLOCK_IDS)
-            .saturating_sub(1)
-            .min(span.last),
+    let part = |from: u64| {
+        let last = from.saturating_add(blocks).saturating_mul(BLOCK_IDS).saturating_sub(1);
+        IdRange { first: (from * BLOCK_IDS).max(span.first), last: last.min(span.last) }
     };
-    (0..SPLIT_FACTOR)
-        .map(|at| first + at * blocks)
-        .take_while(|from| *from <= last)
-        .map(part)
-        .collect()
+    let starts = (0..SPLIT_FACTOR).map(|at| first + at * blocks);
+    starts.take_while(|from| *from <= last).map(part).collect()
 }
 
 fn hash(trade: &Trade) -> u64 {
     let Trade { source: _, id, at_us, price, qty, price_scale, qty_scale, taker } = trade;
     let mut bytes = [0; 35];
-    for (to, number) in
-        bytes.chunks_exact_mut(8).zip([*id, *at_us, price.cast_unsigned(), qty.cast_unsigned()])
-    {
+    let numbers = [*id, *at_us, price.cast_unsigned(), qty.cast_unsigned()];
+    for (to, number) in bytes.chunks_exact_mut(8).zip(numbers) {
         to.copy_from_slice(&number.to_le_bytes());
     }
     bytes[32..].copy_from_slice(&[*price_scale, *qty_scale, u8::from(*taker == Side::Buy)]);

@@ -8,7 +8,7 @@ use super::digest::{TradeDigest, split_range};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade, VenueId};
 use crate::ingest::region_updates::Update;
-use crate::storage::codec::{decode, encode};
+use crate::storage::codec::{DecodeError, decode, encode};
 use crate::tiers::hot::HotTier;
 use crate::tiers::hot::catch_up::CatchUpCursor;
 use bytes::Bytes;
@@ -55,7 +55,7 @@ pub enum CompareError {
     #[error("it is unreachable, or its program does not support comparisons")]
     Unreachable,
     #[error("cannot decode its message: {0}")]
-    Unreadable(String),
+    Unreadable(DecodeError),
     #[error("it sent an unexpected message")]
     UnexpectedMessage,
     #[error("the event log here cannot be read")]
@@ -95,16 +95,10 @@ impl<'a> CompareSession<'a> {
         duplex: Duplex,
         progress: &'a watch::Sender<CompareProgress>,
     ) -> Self {
-        Self {
-            hot,
-            region,
-            progress,
-            outbound: Outbound { hot, region, progress, tx: duplex.tx },
-            inbound: Inbound { progress, rx: duplex.rx },
-            spans: Vec::new(),
-            digests: Vec::new(),
-            duplicates: BTreeMap::new(),
-        }
+        let outbound = Outbound { hot, region, progress, tx: duplex.tx };
+        let inbound = Inbound { progress, rx: duplex.rx };
+        let (spans, digests, duplicates) = Default::default();
+        Self { hot, region, progress, outbound, inbound, spans, digests, duplicates }
     }
 
     /// Runs the comparison to its end. Exactly one side must be the initiator.
@@ -236,8 +230,7 @@ impl<'a> CompareSession<'a> {
         let own = self.read_trades(differ).await?;
         self.outbound.send_all_trades(own.values().cloned().collect()).await?;
         let theirs = self.inbound.receive_all_trades().await?;
-        let mut ours = Vec::new();
-        let mut for_them = Vec::new();
+        let (mut ours, mut for_them) = (Vec::new(), Vec::new());
         for (key, other) in theirs {
             let Some(own) = own.get(&key).filter(|own| !is_same(own, &other)) else { continue };
             let Resolution { winner, conflict } =
@@ -269,11 +262,7 @@ impl<'a> CompareSession<'a> {
         let theirs = self.inbound.receive_all_trades().await?;
         let wanted = self.spans.iter().map(|(source, ids)| {
             let of = (source.clone(), ids.first)..=(source.clone(), ids.last);
-            let mut wanted = IdSet::new();
-            for ((_, id), _) in theirs.range(of) {
-                wanted.insert(*id);
-            }
-            wanted
+            theirs.range(of).map(|((_, id), _)| IdRange { first: *id, last: *id }).collect()
         });
         let own = self.read_trades(wanted.collect()).await?;
         let other = |(key, own): &(&(Source, u64), &Trade)| {

@@ -2,16 +2,16 @@
 
 use super::*;
 use crate::ingest::feed::{FeedEvent, Via};
-use crate::ingest::history::ListedTrades;
-use crate::ingest::history::TradeHistory;
+use crate::ingest::history::{HistoryError, ListedTrades, TradeHistory};
 use crate::ingest::model::{Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
+use crate::ingest::test_util::source;
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
 use crate::storage::event_log::{EventLog, EventLogSettings, MakeDriver};
 use crate::tiers::hot::HotTierConfig;
-use crate::tiers::hot::tests::{hot_config, scope, source, trade};
+use crate::tiers::hot::tests::{hot_config, scope, trade};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_platform::clock::TokioClock;
@@ -37,12 +37,12 @@ impl Peers for InMemoryPeers {
         Err(CallError::Unreachable)
     }
 
-    async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
+    async fn stream(&self, to: u64, _: u8) -> Result<Duplex, CallError> {
         let other = self.all.get().and_then(|all| all.get(to as usize - 1));
         let other = other.ok_or(CallError::Unreachable)?.clone();
         let (near, far) = Duplex::pair(4);
         let from = RegionName::from(REGIONS[self.here]);
-        tokio::spawn(async move { other.accept_stream(kind, &from, far).await });
+        tokio::spawn(async move { other.accept_comparison(&from, far).await });
         Ok(near)
     }
 }
@@ -52,7 +52,12 @@ struct FakeHistory(Vec<Trade>);
 
 #[async_trait]
 impl TradeHistory for FakeHistory {
-    async fn trades(&self, _: &Source, from_us: u64, to_us: u64) -> Result<Vec<Trade>, String> {
+    async fn trades(
+        &self,
+        _: &Source,
+        from_us: u64,
+        to_us: u64,
+    ) -> Result<Vec<Trade>, HistoryError> {
         let within = |trade: &&Trade| (from_us..to_us).contains(&trade.at_us);
         Ok(self.0.iter().filter(within).cloned().collect())
     }
@@ -62,7 +67,7 @@ impl TradeHistory for FakeHistory {
         _: &Source,
         ids: IdRange,
         _: RangeInclusive<u64>,
-    ) -> Result<ListedTrades, String> {
+    ) -> Result<ListedTrades, HistoryError> {
         let trades = self.0.iter().filter(|trade| ids.contains(trade.id)).cloned().collect();
         Ok(ListedTrades { trades, ..ListedTrades::default() })
     }
@@ -201,12 +206,8 @@ async fn venue_version_wins_a_conflict_in_every_region() {
     assert_eq!((again.conflicts, third.conflicts), (0, 0), "{again} {third}");
     for site in &sites {
         let all = site.stored_trades();
-        assert_eq!(
-            (&all[&500], &all[&900]),
-            (&trade(500), &corrupted(900)),
-            "{}",
-            site.hot.parts.region
-        );
+        let region = site.hot.region();
+        assert_eq!((&all[&500], &all[&900]), (&trade(500), &corrupted(900)), "{region}");
         let last = site.hot.read(&source(), Some(899), 1).unwrap().trades.remove(0).trade;
         assert_eq!(last, corrupted(900));
     }
@@ -223,11 +224,7 @@ async fn each_pair_of_regions_compares_once_per_interval() {
     tokio::time::sleep(EVERY + EVERY / 4).await;
     assert_eq!(sites[0].results.try_recv().unwrap().sent, 1);
     let second = sites[1].results.try_recv().unwrap();
-    assert_eq!(
-        second.with,
-        [RegionName::from("us-west-2")],
-        "the first has compared with it already"
-    );
+    assert_eq!(second.with, [RegionName::from("us-west-2")], "the first is already compared");
     assert!(sites[2].results.try_recv().is_err());
     stop.cancel();
     let lone = InMemoryPeers { here: 0, all: Arc::default() };

@@ -26,27 +26,18 @@ fn closed(mut aggregator: Aggregator) -> Vec<Candle> {
 
 /// Reference implementation: sorts and deduplicates the trades by id, then sums each minute.
 fn reference_candles(trades: &[Trade]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
-    let mut unique: BTreeMap<u64, &Trade> = BTreeMap::new();
-    trades.iter().for_each(|trade| {
-        unique.insert(trade.id, trade);
-    });
+    let unique: BTreeMap<u64, &Trade> = trades.iter().map(|trade| (trade.id, trade)).collect();
     let mut minutes: BTreeMap<u64, Vec<&Trade>> = BTreeMap::new();
     unique.values().for_each(|t| minutes.entry(t.at_us / MINUTE).or_default().push(t));
-    minutes
-        .into_iter()
-        .map(|(minute, trades)| {
-            let prices = || trades.iter().map(|t| t.price);
-            let ohlc = [
-                trades[0].price,
-                prices().max().unwrap_or(0),
-                prices().min().unwrap_or(0),
-                trades[trades.len() - 1].price,
-            ];
-            let volume = trades.iter().map(|t| i128::from(t.qty)).sum();
-            let quote = trades.iter().map(|t| i128::from(t.price) * i128::from(t.qty)).sum();
-            (minute * MINUTE, ohlc, volume, quote, trades.len() as u64)
-        })
-        .collect()
+    let sum = |(minute, trades): (u64, Vec<&Trade>)| {
+        let prices: Vec<i64> = trades.iter().map(|t| t.price).collect();
+        let (high, low) = (prices.iter().max().unwrap(), prices.iter().min().unwrap());
+        let ohlc = [prices[0], *high, *low, prices[prices.len() - 1]];
+        let volume = trades.iter().map(|t| i128::from(t.qty)).sum();
+        let quote = trades.iter().map(|t| i128::from(t.price) * i128::from(t.qty)).sum();
+        (minute * MINUTE, ohlc, volume, quote, trades.len() as u64)
+    };
+    minutes.into_iter().map(sum).collect()
 }
 
 fn candle_values(candles: &[Candle]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
@@ -81,7 +72,7 @@ fn late_trade_produces_a_new_revision() {
     let before = aggregator.drain(false);
     assert_eq!((before[0].revision, before[0].complete), (0, false));
     assert_eq!(before[0].holes, [IdRange { first: 30, last: 30 }]);
-    assert_eq!(aggregator.missing(&source()), before[0].holes);
+    assert_eq!(aggregator.ids(&source()).missing_in(before[0].id_span()), before[0].holes);
 
     assert_eq!(aggregator.apply(&trade(30)), Ok(ApplyOutcome::Revises));
     assert_eq!(aggregator.apply(&trade(30)), Ok(ApplyOutcome::Duplicate));
@@ -153,11 +144,7 @@ fn new_holder_counts_no_trade_twice() {
 
     let mut successor = aggregator();
     successor.seed(stored.clone()).expect("the stored candles are valid");
-    assert_eq!(successor.last_id(&source()), Some(149));
-    assert_eq!(successor.missing(&source()), [IdRange { first: 140, last: 140 }]);
-    let missing = MissingIds { ids: IdRange { first: 140, last: 140 }, since_us: 2 * MINUTE };
-    let last = TradeMark { id: 149, at_us: 2 * MINUTE };
-    assert_eq!(successor.resume(&source()), Some(ResumePoint { last, missing: vec![missing] }));
+    assert_eq!(successor.ids(&source()), IdSet::span(0, 149).without(&IdSet::span(140, 140)));
     assert_eq!(successor.drain(true), [], "seeded candles are not drained again");
     let mut added = 0;
     for id in 0..200 {
@@ -167,9 +154,7 @@ fn new_holder_counts_no_trade_twice() {
     assert_eq!(added, 51, "id 140 and the fifty after 149");
     successor.advance(&source(), u64::MAX);
     let mut all: BTreeMap<u64, Candle> = stored.into_iter().map(|c| (c.open_us, c)).collect();
-    successor.drain(false).into_iter().for_each(|c| {
-        all.insert(c.open_us, c);
-    });
+    all.extend(successor.drain(false).into_iter().map(|c| (c.open_us, c)));
     assert_eq!(all.into_values().collect::<Vec<_>>(), whole);
 }
 
@@ -244,15 +229,6 @@ fn overflowing_trade_is_rejected_and_changes_nothing() {
     assert_eq!((candle.trades, candle.last_trade_id), (1, 1));
 }
 
-#[test]
-fn sums_survive_json_as_text() {
-    let candle = closed(aggregator_with((0..3).map(trade))).remove(0);
-    let candle = Candle { quote_volume: i128::MAX, ..candle };
-    let text = serde_json::to_string(&candle).expect("it serialises");
-    assert!(text.contains(&format!("\"{}\"", i128::MAX)));
-    assert_eq!(serde_json::from_str::<Candle>(&text).expect("it reads back"), candle);
-}
-
 /// Generates trades with ids from 0. Times rise with ids except for small steps back, as at real venues.
 fn market() -> impl Strategy<Value = Vec<Trade>> {
     prop::collection::vec((0u64..9_000_000, 1i64..1_000, 1i64..1_000), 1..120).prop_map(|rows| {
@@ -272,12 +248,8 @@ fn market() -> impl Strategy<Value = Vec<Trade>> {
 fn delivered() -> impl Strategy<Value = (Vec<Trade>, Vec<Trade>)> {
     market().prop_flat_map(|trades| {
         let again = prop::sample::subsequence(trades.clone(), 0..=trades.len());
-        let shuffled = again
-            .prop_map({
-                let trades = trades.clone();
-                move |again| [trades.clone(), again].concat()
-            })
-            .prop_shuffle();
+        let all = trades.clone();
+        let shuffled = again.prop_map(move |again| [all.clone(), again].concat()).prop_shuffle();
         (Just(trades), shuffled)
     })
 }

@@ -117,7 +117,7 @@ impl Candle {
 
     /// Adds two candles that have no trade in common.
     fn add_disjoint(&self, other: &Self, mut ids: IdSet, theirs: &IdSet) -> Option<Self> {
-        theirs.ranges().for_each(|range| ids.insert_range(range));
+        ids.insert_all(theirs);
         let (first, last) = (ids.first()?, ids.last()?);
         let opens = if self.first_trade_id == first { self } else { other };
         let closes = if self.last_trade_id == last { self } else { other };

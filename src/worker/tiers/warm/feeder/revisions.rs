@@ -60,10 +60,8 @@ impl Feeder {
             let (own, others): (Vec<_>, Vec<_>) =
                 near.into_iter().partition(|it| it.open_us == open_us);
             around.extend(others);
-            let base = self
-                .old_revisions
-                .remove(&(source.clone(), open_us))
-                .or(own.into_iter().next().map(revised));
+            let pending = self.old_revisions.remove(&(source.clone(), open_us));
+            let base = pending.or(own.into_iter().next().map(revised));
             let is_new = base.is_none();
             if is_new && is_damaged {
                 self.awaiting_repair.entry((source, open_us)).or_default().extend(trades);
@@ -79,12 +77,8 @@ impl Feeder {
         }
         let Some(candles) = &mut self.candles else { return Ok(()) };
         for (source, ids) in &mut ids {
-            if self
-                .old_revisions
-                .range((source.clone(), 0)..=(source.clone(), u64::MAX))
-                .next()
-                .is_some()
-            {
+            let all_minutes = (source.clone(), 0)..=(source.clone(), u64::MAX);
+            if self.old_revisions.range(all_minutes).next().is_some() {
                 *ids = candles.extend_ids(source, ids);
             }
         }
@@ -96,9 +90,7 @@ impl Feeder {
         };
         for candle in around.into_iter().filter(|it| !it.complete && is_enclosed(it)) {
             if candles.current(&candle.source, candle.open_us).is_none() {
-                self.old_revisions
-                    .entry((candle.source.clone(), candle.open_us))
-                    .or_insert_with(|| revised(candle));
+                self.old_revisions.entry(candle.key()).or_insert_with(|| revised(candle));
             }
         }
         self.old_revisions.values_mut().for_each(|candle| candle.complete = is_enclosed(candle));
@@ -118,16 +110,14 @@ impl Feeder {
             let Some((candles, held)) = self.candles.as_ref().zip(held.get(&source)) else {
                 continue;
             };
-            for candle in around
-                .into_iter()
-                .flatten()
-                .filter(|it| candles.current(&source, it.open_us).is_none())
-            {
-                if !candle.complete && candle.is_proven(held, &not_issued, WallTime(0)) {
-                    self.old_revisions
-                        .entry((source.clone(), candle.open_us))
-                        .or_insert_with(|| revised(candle))
-                        .complete = true;
+            for candle in around.into_iter().flatten() {
+                let is_evicted = candles.current(&source, candle.open_us).is_none();
+                if is_evicted
+                    && !candle.complete
+                    && candle.is_proven(held, &not_issued, WallTime(0))
+                {
+                    let pending = self.old_revisions.entry(candle.key());
+                    pending.or_insert_with(|| revised(candle)).complete = true;
                 }
             }
         }
@@ -144,7 +134,7 @@ impl Feeder {
         let stored = self.stored.query(move |store| store.candle_of_conflict(&conflict)).await?;
         let minute = self.minute_of(&kept);
         let Some((candles, stored)) = self.candles.as_mut().zip(stored) else { return Ok(()) };
-        let key = (stored.source.clone(), stored.open_us);
+        let key = stored.key();
         let pending =
             candles.current(&key.0, key.1).or_else(|| self.old_revisions.get(&key).cloned());
         let has_moved = minute != key;
@@ -190,16 +180,11 @@ impl Feeder {
 
     /// Rewrites quarantined rows once this host's clock is healthy. Their values depend only on venue time.
     pub(super) async fn release_quarantined(&mut self) -> Result<(), FeederError> {
-        let Some(candles) =
-            self.candles.as_mut().filter(|_| (self.clock)() != ClockState::Quarantined)
-        else {
-            return Ok(());
-        };
+        let candles = self.candles.as_mut().filter(|_| (self.clock)() != ClockState::Quarantined);
+        let Some(candles) = candles else { return Ok(()) };
         for candle in self.stored.query(|store| store.quarantined(RELEASED_MAX)).await? {
             if !candles.mark_dirty(&candle.source, candle.open_us) {
-                self.old_revisions
-                    .entry((candle.source.clone(), candle.open_us))
-                    .or_insert_with(|| revised(candle));
+                self.old_revisions.entry(candle.key()).or_insert_with(|| revised(candle));
             }
         }
         Ok(())

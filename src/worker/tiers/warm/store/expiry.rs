@@ -3,7 +3,7 @@
 //! Every replica applies the same record, so replicas at equal positions stay equal. Each source keeps its unproven
 //! candles, and its newest candle, which later trade ids must continue.
 
-use super::{EARLIEST, LATEST, ids, source_of, verified};
+use super::{DELETE, EARLIEST, LATEST, ids, source_of, verify_row};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::storage::fenced_log::proofs::Proofs;
@@ -11,7 +11,6 @@ use rusqlite::{OptionalExtension, Transaction, params};
 
 const KEEP_FOR_UNDO: &str = "INSERT OR IGNORE INTO undo (seq, venue, symbol, open_us, old_seq, old)
     SELECT ?4, venue, symbol, open_us, seq, row FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
-const DELETE: &str = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
 
 /// Removes the expired candles of all sources. Returns whether any candle was removed.
 pub(super) fn expire(tx: &Transaction<'_>, seq: u64, proofs: &Proofs) -> rusqlite::Result<bool> {
@@ -45,17 +44,12 @@ fn expire_source(
         .optional()?;
     let before_us = before_us.min(newest.unwrap_or(0));
     let mut query = tx.prepare_cached(EARLIEST)?;
-    let rows = query.query_map(params![venue, symbol, 0, before_us, i64::MAX], verified)?;
+    let rows = query.query_map(params![venue, symbol, 0, before_us, i64::MAX], verify_row)?;
     let mut gone = IdSet::new();
     // Skip damaged rows. The validator removes them, because no other region has them any more.
     for (candle, _) in rows.collect::<rusqlite::Result<Vec<_>>>()?.into_iter().flatten() {
         let open_us = candle.open_us.cast_signed();
-        tx.prepare_cached(KEEP_FOR_UNDO)?.execute(params![
-            venue,
-            symbol,
-            open_us,
-            seq.cast_signed()
-        ])?;
+        tx.prepare_cached(KEEP_FOR_UNDO)?.execute((venue, symbol, open_us, seq.cast_signed()))?;
         tx.prepare_cached(DELETE)?.execute(params![venue, symbol, open_us])?;
         gone.insert_all(&candle.ids());
     }

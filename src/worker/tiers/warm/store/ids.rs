@@ -2,9 +2,8 @@
 //!
 //! It serves coverage checks without reading candles, and reveals rows that were deleted externally.
 
-use super::{CandleStore, recovery, source_of, verified};
-use crate::ingest::ids::IdSet;
-use crate::ingest::ids::SourceIds;
+use super::{CandleStore, recovery, source_of, verify_row};
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::Source;
 use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::store::StoreError;
@@ -44,7 +43,7 @@ pub(super) fn set_up(tx: &Transaction<'_>) -> rusqlite::Result<()> {
 
 pub(super) fn rebuild(tx: &Transaction<'_>, rows: &str, table: &str) -> rusqlite::Result<()> {
     let mut all = SourceIds::new();
-    for row in tx.prepare(rows)?.query_map([], verified)? {
+    for row in tx.prepare(rows)?.query_map([], verify_row)? {
         if let Ok((candle, _)) = row? {
             all.entry(candle.source.clone()).or_default().insert_all(&candle.ids());
         }
@@ -87,12 +86,8 @@ impl CandleStore {
             let ids = decode::<IdSet>(row.get_ref(2)?.as_blob()?).unwrap_or_default();
             Ok(source_of(row.get(0)?, row.get_ref(1)?.as_str()?).map(|source| (source, ids)))
         };
-        let read = || -> rusqlite::Result<SourceIds> {
-            recovery::IDS.verify(self.connection(), None)?;
-            let mut query =
-                self.connection().prepare_cached("SELECT venue, symbol, ids FROM ids")?;
-            query.query_map([], entry)?.filter_map(Result::transpose).collect()
-        };
-        read().map_err(|source| self.classify_error(source))
+        self.run_sql(|db| recovery::IDS.verify(db, None))?;
+        let all = self.select_all("SELECT venue, symbol, ids FROM ids", [], entry)?;
+        Ok(all.into_iter().flatten().collect())
     }
 }

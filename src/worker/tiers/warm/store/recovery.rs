@@ -1,6 +1,6 @@
 //! Verifies and rebuilds the store's derived data, and salvages candles from a damaged file.
 
-use super::{PUT, checksum, ids, insert, select, source_of, verified};
+use super::{DELETE, PUT, checksum, ids, insert, select, source_of, verify_row};
 use crate::storage::fenced_log::sqlite::Checksummed;
 use crate::tiers::warm::batch;
 use crate::tiers::warm::candle::Candle;
@@ -26,8 +26,7 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
         tx.execute_batch("DELETE FROM undo; DELETE FROM batch;")?;
     }
     for (key, candle) in misfiled(tx)? {
-        let delete = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
-        tx.execute(delete, params_from_iter(key))?;
+        tx.execute(DELETE, params_from_iter(key))?;
         candle.map_or(Ok(()), |candle| insert(tx, PUT, 0, &candle))?;
     }
     ids::rebuild(tx, select!(""), ids::CURRENT)
@@ -43,7 +42,7 @@ pub(super) fn salvage(
         let mut rows = query.query([])?;
         loop {
             match rows.next() {
-                Ok(Some(row)) => match verified(row) {
+                Ok(Some(row)) => match verify_row(row) {
                     Ok(Ok((candle, _))) => keep(&candle)?,
                     _ => continue,
                 },

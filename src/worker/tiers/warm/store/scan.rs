@@ -57,9 +57,8 @@ impl CandleStore {
         let mut scan =
             BucketScan { at: self.position(), digests: MinuteDigests::new(), faults: Vec::new() };
         let counted = self.ids()?;
-        for source in
-            self.sources()?.into_iter().chain(counted.keys().cloned()).collect::<BTreeSet<_>>()
-        {
+        let sources = self.sources()?.into_iter().chain(counted.keys().cloned());
+        for source in BTreeSet::from_iter(sources) {
             let rows = self.range(EARLIEST, &source, times.clone(), usize::MAX)?;
             let faults = scan.faults.len();
             for row in &rows {
@@ -74,13 +73,9 @@ impl CandleStore {
                         Some(damaged.flaw)
                     }
                 };
-                let times = open_time(row)..open_time(row) + 1;
-                scan.faults.extend(flaw.map(|flaw| RowFault {
-                    source: source.clone(),
-                    times,
-                    flaw,
-                    missing_ids: IdSet::new(),
-                }));
+                let Some(flaw) = flaw else { continue };
+                let (source, times) = (source.clone(), open_time(row)..open_time(row) + 1);
+                scan.faults.push(RowFault { source, times, flaw, missing_ids: IdSet::new() });
             }
             if let Some(counted) = counted.get(&source).filter(|_| scan.faults.len() == faults) {
                 scan.faults.extend(self.find_missing_rows(&source, &times, rows, counted)?);
@@ -114,12 +109,8 @@ impl CandleStore {
         let missing_ids = counted.within(&IdSet::span(first, last)).without(&held);
         let times = before.first().map_or(0, |it| it.open_us)
             ..after.first().map_or(u64::MAX, |it| it.open_us);
-        Ok((!missing_ids.is_empty()).then(|| RowFault {
-            source: source.clone(),
-            times,
-            flaw: Flaw::Gone,
-            missing_ids,
-        }))
+        let fault = RowFault { source: source.clone(), times, flaw: Flaw::Gone, missing_ids };
+        Ok((!fault.missing_ids.is_empty()).then_some(fault))
     }
 
     /// Returns up to `limit` intact rows per source that open within `times`, for all sources or `only` one.
@@ -148,8 +139,8 @@ impl CandleStore {
         if at != self.position() {
             return Ok(false);
         }
-        let commit = || {
-            let tx = self.connection().unchecked_transaction()?;
+        self.run_sql(|db| {
+            let tx = db.unchecked_transaction()?;
             if let Some((source, missing_ids)) = released {
                 ids::change(&tx, ids::CURRENT, source, missing_ids, &IdSet::new())?;
             }
@@ -157,8 +148,7 @@ impl CandleStore {
                 replace(&tx, source, *open_us, row.as_ref().map(|row| (0, row)))?;
             }
             tx.commit()
-        };
-        commit().map_err(|source| self.classify_error(source))?;
+        })?;
         self.findings().count_repairs(StoredPart::Candle, patch.len().max(1) as u64);
         patch.keys().for_each(|(source, open_us)| {
             self.observer().damage.clear(source, *open_us..open_us + 1)
@@ -170,11 +160,7 @@ impl CandleStore {
     /// Describes the first problem with the candle table's columns or keys, if any.
     pub fn schema_fault(&self) -> Result<Option<String>, StoreError> {
         for column in COLUMNS {
-            if !self
-                .connection()
-                .column_exists(None, "candle", column)
-                .map_err(|it| self.classify_error(it))?
-            {
+            if !self.run_sql(|db| db.column_exists(None, "candle", column))? {
                 return Ok(Some(format!("table candle has no column {column}")));
             }
         }
@@ -187,14 +173,6 @@ impl CandleStore {
 
     pub fn sources(&self) -> Result<Vec<Source>, StoreError> {
         Ok(self.keys()?.iter().filter_map(|(venue, symbol)| source_of(*venue, symbol)).collect())
-    }
-
-    fn keys(&self) -> Result<Vec<(i64, String)>, StoreError> {
-        let mut keys = Vec::new();
-        while let Some(next) = self.source_after(keys.last().unwrap_or(&(-1, String::new())))? {
-            keys.push(next);
-        }
-        Ok(keys)
     }
 }
 

@@ -61,11 +61,8 @@ impl Request {
         match self {
             Self::Digests(times) => response.digests = store.scan(times)?.digests,
             Self::Rows(source, times) => {
-                response.rows = store
-                    .rows_within(source.as_ref(), times, ROWS_MAX)?
-                    .iter()
-                    .map(encode_row)
-                    .collect();
+                let rows = store.rows_within(source.as_ref(), times, ROWS_MAX)?;
+                response.rows = rows.iter().map(encode_row).collect();
             }
         }
         Ok((store.position(), response))
@@ -75,7 +72,6 @@ impl Request {
 type Rows = BTreeMap<(Source, u64), Candle>;
 
 /// The result of comparing rows with other regions.
-#[derive(Default)]
 struct RowComparison {
     patch: Patch,
     /// An intact row that differs between regions, with no majority for either value.
@@ -92,10 +88,8 @@ impl CandleValidator {
             let scan = self.candles.query(move |store| store.scan(of)).await?;
             work += self.platform.clock.boot() - begun;
             let cause = |is_schema: bool| {
-                scan.faults
-                    .iter()
-                    .find(|it| (it.flaw == Flaw::Undecodable) == is_schema)
-                    .map(describe)
+                let mut faults = scan.faults.iter();
+                faults.find(|it| (it.flaw == Flaw::Undecodable) == is_schema).map(describe)
             };
             let (schema, structure) = (cause(true), cause(false));
             for (check, cause) in [(Check::Schema, &schema), (Check::Structure, &structure)] {
@@ -113,14 +107,9 @@ impl CandleValidator {
             };
             has_findings |= !scan.faults.is_empty() || digest.is_failure();
             if attempt >= SCAN_ATTEMPTS_MAX || !(is_repaired || is_catching_up) {
-                return Ok(BucketResult {
-                    schema,
-                    structure,
-                    digest,
-                    is_catching_up,
-                    has_findings,
-                    work,
-                });
+                let result =
+                    BucketResult { schema, structure, digest, is_catching_up, has_findings, work };
+                return Ok(result);
             }
             if !is_repaired {
                 tokio::time::sleep(CATCH_UP_DELAY).await;
@@ -138,20 +127,16 @@ impl CandleValidator {
         is_repaired: &mut bool,
     ) -> Result<(CheckResult, bool), StoreError> {
         let (mut differing, mut is_catching_up) = (BTreeSet::new(), false);
+        let request = Request::Digests(times.clone());
         for region in self.others.reachable() {
-            match self
-                .others
-                .compare::<Response>(&region, &Request::Digests(times.clone()), scan.at)
-                .await
-            {
+            match self.others.compare::<Response>(&region, &request, scan.at).await {
                 ComparisonResponse::Comparable(other) if other.digests == scan.digests => {
                     return Ok((CheckResult::Pass, false));
                 }
                 ComparisonResponse::Comparable(Response { digests, .. }) => {
                     let minutes = digests.keys().chain(scan.digests.keys());
-                    differing.extend(
-                        minutes.filter(|it| digests.get(it) != scan.digests.get(it)).copied(),
-                    );
+                    let differs = |minute: &u64| digests.get(minute) != scan.digests.get(minute);
+                    differing.extend(minutes.copied().filter(differs));
                 }
                 ComparisonResponse::OtherPosition => is_catching_up = true,
                 ComparisonResponse::NoResponse => {}
@@ -199,11 +184,8 @@ impl CandleValidator {
         }
         let (rows, is_given_up) = (patch.len(), given_up.is_some());
         let repair = move |store: &mut CandleStore| {
-            store.repair(
-                at,
-                &patch,
-                given_up.as_ref().map(|fault| (&fault.source, &fault.missing_ids)),
-            )
+            let released = given_up.as_ref().map(|fault| (&fault.source, &fault.missing_ids));
+            store.repair(at, &patch, released)
         };
         let (is_done, scope) = (self.candles.query(repair).await?, &self.others.scope);
         match (is_done, is_given_up) {
@@ -225,22 +207,19 @@ impl CandleValidator {
     ) -> Result<RowComparison, StoreError> {
         let keyed = |rows: Vec<Vec<u8>>| -> Rows {
             let rows = rows.iter().filter_map(|row| decode_row(row).ok());
-            rows.map(|row| ((row.source.clone(), row.open_us), row)).collect()
+            rows.map(|row| (row.key(), row)).collect()
         };
         let request = Request::Rows(source, times);
         let mut others = Vec::new();
         for region in self.others.reachable() {
-            if let ComparisonResponse::Comparable(other) =
-                self.others.compare::<Response>(&region, &request, at).await
-            {
+            let response = self.others.compare::<Response>(&region, &request, at).await;
+            if let ComparisonResponse::Comparable(other) = response {
                 others.push(keyed(other.rows));
             }
         }
         let own = keyed(self.candles.query(move |store| request.execute(store)).await?.1.rows);
-        let mut compared = RowComparison {
-            is_exhaustive: self.others.count().is_some_and(|it| it <= others.len()),
-            ..RowComparison::default()
-        };
+        let is_exhaustive = self.others.count().is_some_and(|it| it <= others.len());
+        let (mut patch, mut disputed) = (Patch::new(), None);
         // A response with the maximum number of rows may be truncated, so ignore keys beyond its last row.
         let full = others.iter().chain([&own]).filter(|rows| rows.len() >= ROWS_MAX);
         let end = full.filter_map(|rows| rows.keys().next_back()).min();
@@ -248,24 +227,20 @@ impl CandleValidator {
         for key in keys.into_iter().filter(|key| end.is_none_or(|end| *key <= end)) {
             let theirs: Vec<Option<&Candle>> = others.iter().map(|rows| rows.get(key)).collect();
             match (own.get(key), theirs.as_slice()) {
-                (None, _) => drop(
-                    compared
-                        .patch
-                        .insert(key.clone(), theirs.into_iter().flatten().next().cloned()),
-                ),
+                (None, _) => {
+                    patch.insert(key.clone(), theirs.into_iter().flatten().next().cloned());
+                }
                 (Some(own), _) if theirs.contains(&Some(own)) => {}
                 // Two regions that lack a row may both have lost it, so only a different value can outvote the local
                 // row.
                 (Some(_), [Some(a), Some(b), ..]) if a == b => {
-                    drop(compared.patch.insert(key.clone(), Some((*a).clone())))
+                    patch.insert(key.clone(), Some((*a).clone()));
                 }
-                (Some(_), _) if theirs.iter().any(Option::is_some) => {
-                    compared.disputed = Some(key.clone())
-                }
+                (Some(_), _) if theirs.iter().any(Option::is_some) => disputed = Some(key.clone()),
                 (Some(_), _) => {}
             }
         }
-        Ok(compared)
+        Ok(RowComparison { patch, disputed, is_exhaustive })
     }
 }
 

@@ -62,7 +62,7 @@ impl CandleValidator {
             self.hot.ledger().apply_corrections(&mut trades);
             let own = Candle::with_trades(None, &trades, candle.interval_us.max(1)).ok().flatten();
             if !own.is_some_and(|own| own.has_same_numbers(candle)) {
-                differing.insert((candle.source.clone(), candle.open_us));
+                differing.insert(candle.key());
             }
         }
         let before = std::mem::replace(&mut *lock(&self.suspects), differing.clone());
@@ -92,10 +92,8 @@ fn check_cache(store: &CandleStore, turn: usize) -> Result<CheckResult, StoreErr
         let Some(first) = cached.first() else { continue };
         if store.candles(&first.source, first.open_us, u64::MAX, cached.len() + 1)? != cached {
             cache.on_replaced();
-            return Ok(CheckResult::Fail(format!(
-                "cached candles of {} differ from the stored ones",
-                first.source
-            )));
+            let cause = format!("cached candles of {} differ from the stored ones", first.source);
+            return Ok(CheckResult::Fail(cause));
         }
     }
     Ok(CheckResult::Pass)

@@ -38,10 +38,16 @@ async fn edit(
     assert!(lab.site(region).candles().query(change).await.unwrap() > 0);
 }
 
-async fn candle(lab: &TestWorkers, number: i64) -> Candle {
+async fn candle(lab: &TestWorkers, region: &str, number: i64) -> Candle {
     let read =
         move |store: &mut CandleStore| store.candles(&source(BTC), minute(number), u64::MAX, 1);
-    lab.site(EAST).candles().query(read).await.unwrap().remove(0)
+    lab.site(region).candles().query(read).await.unwrap().remove(0)
+}
+
+/// Changes a candle's close in one region's store, without updating its checksum.
+async fn damage(lab: &TestWorkers, region: &str, number: i64, original: &Candle) {
+    let damaged = encode_row(&Candle { close: original.close * 10, ..original.clone() });
+    edit(lab, region, SET_ROW, number, Some(damaged)).await;
 }
 
 const SET_ROW: &str = "UPDATE candle SET row = ?2 WHERE open_us = ?1";
@@ -64,27 +70,16 @@ async fn a_healthy_copy_passes_every_check_that_has_evidence() {
 #[tokio::test(start_paused = true)]
 async fn an_edited_row_is_withheld_until_another_region_supplies_it() {
     let lab = lab_after_five_minutes().await;
-    let original = candle(&lab, 2).await;
+    let original = candle(&lab, EAST, 2).await;
     lab.state().cut_off.insert(WEST);
-    edit(
-        &lab,
-        WEST,
-        SET_ROW,
-        2,
-        Some(encode_row(&Candle { close: original.close * 10, ..original })),
-    )
-    .await;
+    damage(&lab, WEST, 2, &original).await;
     edit(&lab, WEST, "DELETE FROM candle WHERE open_us = ?1", 4, None).await;
     let (rows, withheld) = lab.read(WEST, BTC).await;
     assert_eq!((rows.len(), withheld), (3, vec![minute(2)]));
-    assert!(
-        rows.iter().all(|row| !row.complete),
-        "nothing confirms the neighbours of a missing row"
-    );
+    assert!(rows.iter().all(|row| !row.complete), "a missing row's neighbours are unconfirmed");
     lab.run(5, &[]).await;
-    assert!(
-        lab.check(WEST, &warm(), Check::Structure).cause().ends_with("does not match its checksum")
-    );
+    let structure = lab.check(WEST, &warm(), Check::Structure);
+    assert!(structure.cause().ends_with("does not match its checksum"));
     assert!(matches!(lab.check(WEST, &warm(), Check::Digest), CheckResult::Inconclusive(_)));
 
     lab.state().cut_off.clear();
@@ -94,32 +89,25 @@ async fn an_edited_row_is_withheld_until_another_region_supplies_it() {
     for check in [Check::Structure, Check::Digest] {
         assert_eq!(lab.check(WEST, &warm(), check), CheckResult::Pass);
     }
-    assert_eq!(
-        (lab.errors(WEST, "corrupt"), lab.errors(EU, "corrupt"), lab.errors(EU, "digest")),
-        (1, 0, 0)
-    );
+    let errors = [(WEST, "corrupt"), (EU, "corrupt"), (EU, "digest")];
+    assert_eq!(errors.map(|(region, label)| lab.errors(region, label)), [1, 0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_plausible_row_without_a_checksum_is_outvoted_by_two_regions() {
     let lab = lab_after_five_minutes().await;
-    let original = candle(&lab, 1).await;
+    let original = candle(&lab, EAST, 1).await;
     let wrong = encode_row(&Candle { volume: original.volume + 1, ..original.clone() });
     edit(&lab, WEST, "UPDATE candle SET row = ?2, sum = NULL WHERE open_us = ?1", 1, Some(wrong))
         .await;
     edit(&lab, EU, SET_ROW, 3, Some(b"no candle".to_vec())).await;
     lab.run(75, &[]).await;
     lab.assert_matches_venue(BTC).await;
-    assert_eq!(
-        (lab.errors(WEST, "digest"), lab.errors(EU, "schema"), lab.errors(EAST, "digest")),
-        (1, 1, 0)
-    );
+    let errors = [(WEST, "digest"), (EU, "schema"), (EAST, "digest")];
+    assert_eq!(errors.map(|(region, label)| lab.errors(region, label)), [1, 1, 0]);
     let mut report = ScopeReport::default();
     lab.site(WEST).handle(&warm()).results.report(&mut report, &lab.site(WEST).shared.session);
-    assert!(
-        report.check(Check::Digest).unwrap().is_failure(),
-        "a repaired fault is still reported once"
-    );
+    assert!(report.check(Check::Digest).unwrap().is_failure(), "a repaired fault is reported once");
     lab.site(WEST).handle(&warm()).results.report(&mut report, &lab.site(WEST).shared.session);
     assert_eq!(report.check(Check::Digest), Some(CheckResult::Pass));
 }
@@ -138,15 +126,7 @@ async fn row_damaged_everywhere_is_recomputed_from_trades() {
 #[tokio::test(start_paused = true)]
 async fn new_holder_with_a_damaged_row_keeps_writing() {
     let lab = lab_after_five_minutes().await;
-    let original = candle(&lab, 3).await;
-    edit(
-        &lab,
-        WEST,
-        SET_ROW,
-        3,
-        Some(encode_row(&Candle { close: original.close * 10, ..original })),
-    )
-    .await;
+    damage(&lab, WEST, 3, &candle(&lab, EAST, 3).await).await;
     lab.grant(&warm(), WEST);
     lab.run(60, &[BTC]).await;
     lab.run(70, &[]).await;
@@ -158,20 +138,14 @@ async fn new_holder_with_a_damaged_row_keeps_writing() {
 async fn new_holder_does_not_overwrite_a_damaged_open_candle() {
     let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(80, &[BTC]).await;
-    let original = candle(&lab, 1).await;
+    let original = candle(&lab, EAST, 1).await;
     lab.kill(EAST);
     lab.run(5, &[BTC]).await;
-    let damaged = encode_row(&Candle { close: original.close * 10, ..original.clone() });
-    edit(&lab, WEST, SET_ROW, 1, Some(damaged)).await;
+    damage(&lab, WEST, 1, &original).await;
     lab.grant(&warm(), WEST);
     for _ in 0..15 {
         lab.run(1, &[BTC]).await;
-        let stored = lab
-            .site(EU)
-            .candles()
-            .query(|it| it.candles(&source(BTC), minute(1), u64::MAX, 1))
-            .await;
-        let stored = stored.unwrap().remove(0);
+        let stored = candle(&lab, EU, 1).await;
         assert_eq!(stored.first_trade_id, original.first_trade_id, "{stored:?}");
     }
     lab.run(30, &[BTC]).await;
@@ -189,15 +163,13 @@ async fn late_trade_does_not_overwrite_a_damaged_evicted_candle() {
     };
     deliver(-200..0);
     lab.run(20, &[BTC]).await;
-    let original = candle(&lab, -195).await;
-    let damaged = encode_row(&Candle { close: original.close * 10, ..original.clone() });
-    edit(&lab, EAST, SET_ROW, -195, Some(damaged)).await;
+    let original = candle(&lab, EAST, -195).await;
+    damage(&lab, EAST, -195, &original).await;
     deliver(-195..-194);
     let mut trades = 0;
     for _ in 0..20 {
         lab.run(1, &[BTC]).await;
-        let read = |store: &mut CandleStore| store.candles(&source(BTC), minute(-195), u64::MAX, 1);
-        let stored = lab.site(EU).candles().query(read).await.unwrap().remove(0);
+        let stored = candle(&lab, EU, -195).await;
         assert!(stored.ids().contains(original.first_trade_id), "{stored:?}");
         trades = stored.trades;
     }
@@ -207,24 +179,16 @@ async fn late_trade_does_not_overwrite_a_damaged_evicted_candle() {
 #[tokio::test(start_paused = true)]
 async fn a_cache_that_differs_from_the_store_is_emptied() {
     let lab = lab_after_five_minutes().await;
-    let (site, original) = (lab.site(WEST), candle(&lab, 0).await);
-    site.candles().cache().fill(
-        &source(BTC),
-        &[Candle { close: 1, ..original }],
-        Default::default(),
-    );
+    let (site, original) = (lab.site(WEST), candle(&lab, EAST, 0).await);
+    let cache = site.candles().cache();
+    cache.fill(&source(BTC), &[Candle { close: 1, ..original }], Default::default());
     lab.run(35, &[]).await;
-    assert_eq!(
-        (lab.errors(WEST, "cache"), lab.check(WEST, &warm(), Check::Cache)),
-        (1, CheckResult::Pass)
-    );
+    assert_eq!(lab.errors(WEST, "cache"), 1);
+    assert_eq!(lab.check(WEST, &warm(), Check::Cache), CheckResult::Pass);
     lab.read(WEST, BTC).await;
     lab.grant(&warm(), EU);
     lab.run(3, &[]).await;
-    assert_eq!(
-        (site.candles().cache().has(&source(BTC)), site.candles().cache().token()),
-        (false, "0.2".parse().ok())
-    );
+    assert_eq!((cache.has(&source(BTC)), cache.token()), (false, "0.2".parse().ok()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -237,15 +201,8 @@ async fn clock_drift_flags_rows_and_large_skew_withholds_them() {
     offset.store(2 * 3_600_000, Ordering::Relaxed);
     lab.run(60, &[BTC]).await;
     assert_eq!(lab.read(WEST, BTC).await.1, [minute(1), minute(2)]);
-    let last = lab
-        .site(WEST)
-        .tables()
-        .copier
-        .versions
-        .run_query(|store| store.last("trades"))
-        .await
-        .unwrap()
-        .unwrap();
+    let versions = lab.site(WEST).tables().copier.versions.clone();
+    let last = versions.run_query(|store| store.last("trades")).await.unwrap().unwrap();
     assert!(last.version.at <= lab.now(), "a version is dated {}", last.version.at);
     assert_eq!(last.version.notes.clock_offset_ms, Some(2 * 3_600_000));
 

@@ -37,11 +37,8 @@ pub struct FakeStore {
 impl FakeStore {
     pub fn start(behaviour: Behaviour) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let store = Self {
-            port: listener.local_addr().unwrap().port(),
-            objects: Arc::default(),
-            behaviour,
-        };
+        let port = listener.local_addr().unwrap().port();
+        let store = Self { port, objects: Arc::default(), behaviour };
         let server = store.clone();
         thread::spawn(move || {
             for stream in listener.incoming() {
