@@ -12,9 +12,9 @@
 //!
 //! Quotes are not events in the log; [`quotes`] serves them.
 
-mod cascade;
+mod venue_ranking;
 mod catch_up;
-mod gained_ids;
+mod id_deltas;
 mod lag;
 mod link;
 pub(crate) mod message;
@@ -29,7 +29,7 @@ pub mod stand_in;
 #[cfg(test)]
 mod tests;
 
-pub use cascade::UNCERTAIN_US;
+pub use venue_ranking::UNCERTAIN_US;
 pub use quotes::{HotChanges, SourcedQuote};
 pub use recent::ReceivedTrade;
 pub use reconcile::{
@@ -104,7 +104,7 @@ pub struct HotTier {
     lags: Mutex<LagTracker>,
     peer_quotes: Mutex<quotes::PeerQuotes>,
     traffic: Mutex<Traffic>,
-    preferred_venues: Mutex<cascade::PreferredVenues>,
+    preferred_venues: Mutex<venue_ranking::PreferredVenues>,
     comparisons: reconcile::Comparisons,
     /// The offset after the newest trade in memory. Subscribers are woken when trades or peer quotes arrive.
     end: watch::Sender<u64>,

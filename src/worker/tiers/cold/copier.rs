@@ -8,11 +8,11 @@ use crate::replication::follower::{BlobCopier, BlobError};
 use crate::replication::peers::Regions;
 use crate::replication::protocol;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::claims::FileClaims;
+use crate::tiers::cold::fetch_claims::FileClaims;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::ImportQueue;
 use crate::tiers::cold::incoming::IncomingFile;
-use crate::tiers::cold::lost::PendingLosses;
+use crate::tiers::cold::lost_files::PendingLosses;
 use crate::tiers::cold::progress::{CopyGuard, CopyProgress};
 use crate::tiers::cold::throttle::Throttle;
 use crate::tiers::cold::transfer::{

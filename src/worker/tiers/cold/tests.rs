@@ -3,12 +3,12 @@
 mod assembled;
 mod datasets;
 pub(crate) mod imports;
-mod steps;
+mod full_disk;
 
 use super::closed::ClosedCandles;
 use super::copier::{Copier, MissingFile};
 use super::folder::Folder;
-use super::lost::MarkLostError;
+use super::lost_files::MarkLostError;
 use super::replica::{ScanOptions, TableReplica};
 use super::storage::{DiskStorage, host_disk};
 use super::transfer::{FILES, FilePart, FileServer};
@@ -52,7 +52,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use steps::FailingStorage;
+use full_disk::FailingStorage;
 use tempfile::TempDir;
 
 const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);

@@ -1,7 +1,7 @@
 //! The trade replication link with one other region for one venue. Both ends run the same protocol.
 
 use super::HotTier;
-use super::gained_ids::{IdDeltas, LastIds};
+use super::id_deltas::{IdDeltas, LastIds};
 use super::message::{LinkMessage, LinkState};
 use super::peer::PeerProgress;
 use super::quotes;

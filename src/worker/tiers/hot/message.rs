@@ -1,6 +1,6 @@
 //! Messages of the trade replication protocol. Variants are sent by index, so add new ones only at the end.
 
-use super::gained_ids::IdDeltas;
+use super::id_deltas::IdDeltas;
 use crate::ingest::model::{IdRange, Quote, Source, Trade, VenueId};
 use serde::{Deserialize, Serialize};
 

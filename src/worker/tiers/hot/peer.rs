@@ -1,7 +1,7 @@
 //! Tracks which trades one other region has, and which must be pushed to it. Performs no I/O.
 
 use super::catch_up::CatchUpCursor;
-use super::gained_ids::{IdDeltas, LastIds};
+use super::id_deltas::{IdDeltas, LastIds};
 use super::message::LinkState;
 use super::recent::RecentTrades;
 use crate::ingest::ids::IdSet;

@@ -3,7 +3,7 @@
 //! Imported trades remain part of their import, so that their candles are rebuilt and they can be reverted. Candles of
 //! live trades come from the warm scope's own forks.
 
-use super::imported::stale_minutes;
+use super::import_jobs::stale_minutes;
 use super::{TableWriter, WriterError, WriterState, contains, spans, write_trades};
 use crate::ingest::ids::IdSet;
 use crate::replication::forks;

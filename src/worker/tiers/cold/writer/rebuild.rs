@@ -4,7 +4,7 @@
 //! and only once the table is proven to have all of their live trades.
 
 use super::datasets::{write_longer, write_minutes};
-use super::imported::STEP_TIME;
+use super::import_jobs::STEP_TIME;
 use super::{TableWriter, WriterError, contains, spans};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};

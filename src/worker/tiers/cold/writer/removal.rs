@@ -3,7 +3,7 @@
 //!
 //! The work is done in bounded steps. Each step is one version, so another writer can continue it.
 
-use super::imported::{STEP_TIME, stale_minutes};
+use super::import_jobs::{STEP_TIME, stale_minutes};
 use super::repairs::write_remainder;
 use super::{TableWriter, WriterError, contains, spans};
 use crate::tiers::cold::TRADES;
