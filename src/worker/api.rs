@@ -19,7 +19,6 @@ mod warm;
 
 use crate::ingest::model::{Source, Symbol, VenueId};
 use crate::query::worker_state::WorkerState;
-use crate::storage::fenced_log::fence::SinkView;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use axum::extract::State;
@@ -29,9 +28,7 @@ use axum::response::Response;
 use axum::serve::Listener;
 use axum::{Json, Router};
 use cryptorun_client::session::lease_history::LeaseSpan;
-use cryptorun_core::model::scope::{Role, ScopeId, Tier};
-use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{Credentials, PartitionState};
 use cryptorun_platform::listener::{HttpVersion, serve_http_with_drain_timeout};
 use cryptorun_platform::net::Peer;
@@ -69,7 +66,7 @@ impl ScopeHandle {
 pub struct WorkerApi {
     pub worker: WorkerState,
     pub tls: Arc<TlsStore>,
-    reads: Arc<reads::ReadApiState>,
+    factor_tasks: Arc<reads::factors::FactorTasks>,
 }
 
 impl Deref for WorkerApi {
@@ -130,44 +127,9 @@ async fn certs(State(api): State<WorkerApi>) -> Json<Credentials> {
     Json(api.tls.credentials())
 }
 
-/// The origin and age of the data in a response.
-pub struct Provenance {
-    pub authority: &'static str,
-    pub token: cryptorun_core::types::token::Token,
-    pub staleness: Millis,
-    pub watermark: WallTime,
-}
-
-impl WorkerState {
-    pub fn provenance(&self, handle: &ScopeHandle) -> Provenance {
-        let view: SinkView = handle.sink.view();
-        let last = view.last;
-        let token = last.map(|last| last.token).unwrap_or_default();
-        let held = self.session.holds(handle.sink.scope()).is_some_and(|held| {
-            held.token == token && handle.status.borrow().role == Role::Primary
-        });
-        let is_read_only = handle.read_only(self.platform.clock.boot()).is_some();
-        let is_degraded = view.degraded.is_some()
-            || self.session.is_cut_off()
-            || self.is_quarantined(handle, &self.region);
-        let authority = match (held, is_degraded) {
-            _ if is_read_only => "degraded",
-            (true, _) => "primary",
-            (false, true) => "degraded",
-            (false, false) => "replica",
-        };
-        let watermark = last.map(|last| last.watermark).unwrap_or_default();
-        Provenance { authority, token, staleness: handle.staleness(&self.session), watermark }
-    }
-
-    fn is_quarantined(&self, handle: &ScopeHandle, region: &RegionName) -> bool {
-        self.session.is_quarantined(handle.sink.scope(), region)
-    }
-}
-
 impl WorkerApi {
     pub fn new(worker: WorkerState, tls: Arc<TlsStore>) -> Self {
-        Self { worker, tls, reads: Arc::default() }
+        Self { worker, tls, factor_tasks: Arc::default() }
     }
 
     /// Returns a scope's handle if the peer may read the scope and residency allows its rows in the peer's region.
@@ -224,31 +186,6 @@ impl WorkerApi {
                 format!("{} does not serve {scope}; it serves {}", self.region, known.join(", "));
             problem(421, "not_kept_here", text)
         })
-    }
-
-    /// Returns the provenance for readers in this region, who also get the candles written during isolation.
-    fn local_provenance(&self, handle: &ScopeHandle) -> Provenance {
-        let facts = self.provenance(handle);
-        let isolated = match &handle.rows {
-            ScopeData::Candles(candles) => candles.isolated().freshness(),
-            ScopeData::Tables(_) | ScopeData::None => None,
-        };
-        match isolated {
-            Some((proofs, watermark)) => {
-                let staleness = self.age(proofs.newest().unwrap_or(watermark));
-                Provenance { authority: "fork", staleness, watermark, ..facts }
-            }
-            None => facts,
-        }
-    }
-
-    /// Replaces the scope's age with that of the requested sources, if they have proofs.
-    fn aged_by_proof(&self, scope: Provenance, proven_to: Option<WallTime>) -> Provenance {
-        Provenance { staleness: proven_to.map_or(scope.staleness, |at| self.age(at)), ..scope }
-    }
-
-    fn age(&self, at: WallTime) -> Millis {
-        self.session.reader_time().since(at)
     }
 
     fn partition(&self) -> PartitionState {

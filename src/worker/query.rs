@@ -8,6 +8,8 @@ pub mod factors;
 pub mod history;
 pub mod limit;
 pub mod minutes;
+pub mod provenance;
+pub mod reads;
 pub mod service_levels;
 pub mod timelines;
 pub mod worker_state;

@@ -3,12 +3,12 @@
 //! A follower that needs records which have been deleted copies a snapshot of the rows instead.
 
 pub mod access;
-pub mod copies;
 pub mod follower;
 pub mod forks;
 pub mod peers;
 pub mod probe;
 pub mod protocol;
 pub mod server;
+pub mod snapshots;
 #[cfg(test)]
 mod tests;

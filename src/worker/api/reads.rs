@@ -5,22 +5,17 @@
 
 pub(super) mod factors;
 pub(super) mod live;
-mod query;
+mod parameters;
 
-use super::{
-    ApiCall, ApiResult, ErrorResponse, Params, ScopeData, ScopeHandle, WorkerApi, problem,
-    with_headers,
-};
+use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem, with_headers};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
-use crate::query::candles::{CandleReader, selects};
-use crate::query::history::{FileCache, TableSnapshot};
+use crate::query::candles::selects;
+use crate::query::history::TableSnapshot;
 use crate::query::limit::{CandleChunks, RowLimit};
-use crate::query::timelines::{self, QualitySummary};
-use crate::run_blocking;
-use crate::tiers::cold::writer::to_table_trade;
-use crate::tiers::cold::{TRADES, last_replicated_seq};
+use crate::query::reads::{Chunks, Scopes};
+use crate::tiers::cold::TRADES;
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -28,52 +23,14 @@ use cryptorun_archive::export::{Encoder, ExportFormat, ExportRow};
 use cryptorun_archive::import::batch::synthetic_id_at;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataOrigin;
-use cryptorun_archive::scan::Selection;
-use cryptorun_archive::trades::TableTrade;
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::quality::{Quality, UnprovenReason};
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::quality::Quality;
 use cryptorun_platform::net::Peer;
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use query::{RowsQuery, time};
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use parameters::{RowsQuery, time};
 
-/// Maximum chunks processed concurrently, across all requests.
-const THREADS_MAX: usize = 2;
 /// Number of intervals returned for a request without `since` or `limit`.
 const DEFAULT_INTERVALS: u64 = 200;
-/// Trades per read from the event log.
-const LIVE_PAGE_TRADES: usize = 10_000;
-
-type Chunks<R> = BoxStream<'static, Result<Vec<R>, QueryError>>;
-
-pub struct ReadApiState {
-    threads: Arc<Semaphore>,
-    files: Arc<FileCache>,
-    factors: factors::FactorTasks,
-}
-
-impl Default for ReadApiState {
-    fn default() -> Self {
-        Self {
-            threads: Arc::new(Semaphore::new(THREADS_MAX)),
-            files: Arc::default(),
-            factors: Default::default(),
-        }
-    }
-}
-
-/// The warm and cold scopes of a group that the caller may read here. At least one is present.
-#[derive(Clone)]
-struct Scopes {
-    warm: Option<ScopeHandle>,
-    cold: Option<ScopeHandle>,
-    /// The warm scope if present, otherwise the cold scope.
-    main: ScopeHandle,
-}
-
 impl From<QueryError> for ErrorResponse {
     fn from(error: QueryError) -> Self {
         match error {
@@ -88,7 +45,8 @@ pub(super) async fn candles(
     Params(q): Params<RowsQuery>,
 ) -> ApiResult<Response> {
     let now = api.session.reader_time();
-    let (interval, at) = (query::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
+    let (interval, at) =
+        (parameters::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
     let scopes = api.scopes(&peer, q.group.as_deref(), at.is_none())?;
     let mut selection = q.selection(now)?;
     let limit = match (q.limit, &q.since) {
@@ -115,7 +73,7 @@ pub(super) async fn candles(
     };
     let origin = api.origin(&scopes, history.as_ref(), summary);
     let live = reader.live.iter().map(|it| it.source.to_string());
-    query::ensure_known(&selection, live.chain(api.known_sources(&peer, history.as_ref())))?;
+    parameters::ensure_known(&selection, live.chain(api.known_sources(&peer, history.as_ref())))?;
     let mut chunks =
         api.offload(move || CandleChunks::new(reader, interval, &selection, limit)).await?;
     api.respond(q.format, &origin, api.chunks(move || chunks.next_chunk())).await
@@ -137,7 +95,7 @@ pub(super) async fn trades(
         selection.times.start = end_us.saturating_sub(Interval::Hour.micros());
     }
     let history = api.history(&scopes, at).await?.ok_or(QueryError::Stopped)?;
-    query::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
+    parameters::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
     let watermark = api.provenance(&scopes.main).watermark;
     // The trades table can lack only trades from around the time of its last version or later.
     let written_us = history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(watermark.0) * 1000);
@@ -173,89 +131,6 @@ impl WorkerApi {
         }
     }
 
-    async fn history(
-        &self,
-        scopes: &Scopes,
-        at: Option<WallTime>,
-    ) -> Result<Option<TableSnapshot>, QueryError> {
-        let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) = &scopes.cold else {
-            return Ok(None);
-        };
-        let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.reads.files));
-        let settled = last_replicated_seq(sink, &self.session);
-        self.offload(move || TableSnapshot::open(copier, cache, settled, at)).await.map(Some)
-    }
-
-    async fn candle_reader(
-        &self,
-        scopes: &Scopes,
-        selection: &Selection,
-        at: Option<WallTime>,
-    ) -> Result<(CandleReader, Option<TableSnapshot>), QueryError> {
-        let history = self.history(scopes, at).await?;
-        let warm = scopes.warm.as_ref().and_then(|it| it.candles().ok());
-        let warm =
-            warm.map(|candles| (candles.clone(), self.followed_sources(scopes).cloned().collect()));
-        let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
-        let now = at.unwrap_or(self.session.reader_time());
-        let reader =
-            self.offload(move || CandleReader::open(&hot, warm, tables, &selection, now)).await?;
-        Ok((reader, history))
-    }
-
-    fn followed_sources<'a>(&'a self, scopes: &'a Scopes) -> impl Iterator<Item = &'a Source> {
-        self.hot.sources().iter().filter(|it| self.hot.is_part_of(it, scopes.main.sink.scope()))
-    }
-
-    /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
-    fn summary_of_trades(
-        &self,
-        scopes: &Scopes,
-        history: &TableSnapshot,
-        selection: &Selection,
-        with_log: bool,
-    ) -> QualitySummary {
-        let now = self.session.reader_time();
-        let live = self.followed_sources(scopes).filter(|it| selects(selection, it));
-        let live: Vec<_> = live
-            .map(|it| (it, timelines::of_trades(&self.hot, it, history, with_log, now)))
-            .collect();
-        let names: BTreeSet<String> = live.iter().map(|(source, _)| source.to_string()).collect();
-        let has_others =
-            history.ids.keys().any(|it| selection.has_named_source(it) && !names.contains(it));
-        let timelines = live.iter().map(|(source, timeline)| (*source, timeline));
-        let summary = timelines::summarize(timelines, &selection.times, Some(history), has_others);
-        QualitySummary {
-            proven_to: summary.proven_to.filter(|_| with_log || history.proofs.newest().is_some()),
-            ..summary
-        }
-    }
-
-    /// Builds a response's provenance. Without a live source or proofs, the scope's own staleness is reported.
-    fn origin(
-        &self,
-        scopes: &Scopes,
-        history: Option<&TableSnapshot>,
-        summary: QualitySummary,
-    ) -> DataOrigin {
-        let QualitySummary { proven_to, doubt, withheld } = summary;
-        let facts = self.aged_by_proof(self.provenance(&scopes.main), proven_to);
-        let versions = history.into_iter().flat_map(|it| &it.versions);
-        DataOrigin {
-            region: self.region.clone(),
-            authority: facts.authority.to_owned(),
-            token: facts.token,
-            position: scopes.main.sink.view().end,
-            staleness: facts.staleness,
-            proven_to,
-            quality: Some(Quality::of(doubt)),
-            reason: UnprovenReason::reason(doubt).to_owned(),
-            withheld,
-            watermark: facts.watermark,
-            tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),
-        }
-    }
-
     fn known_sources<'a>(
         &'a self,
         peer: &'a Peer,
@@ -264,43 +139,6 @@ impl WorkerApi {
         let live = self.hot.sources().iter().filter(|it| self.may_send(it, peer));
         let stored = history.into_iter().flat_map(|it| it.ids.keys().cloned());
         live.map(ToString::to_string).chain(stored)
-    }
-
-    /// Returns a source's trades above an id from the hot tier.
-    fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Chunks<TableTrade> {
-        let start = (Arc::clone(&self.hot), source, Some(after), selection.times.clone());
-        let pages = stream::unfold(start, |(hot, source, after, times)| async move {
-            let view = hot.read_with_evicted(&source, after?, LIVE_PAGE_TRADES).await?;
-            let next = view.trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.trade.id);
-            let selected = view.trades.iter().filter(|it| times.contains(&it.trade.at_us));
-            let trades: Vec<TableTrade> = selected.map(|it| to_table_trade(&it.trade)).collect();
-            Some((Ok(trades), (hot, source, next, times)))
-        });
-        pages.boxed()
-    }
-
-    /// Runs blocking work on a blocking thread, limited to [`THREADS_MAX`] at a time.
-    async fn offload<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
-    ) -> Result<T, QueryError> {
-        let turn = Arc::clone(&self.reads.threads).acquire_owned().await;
-        let work = move || {
-            let _turn = turn;
-            work()
-        };
-        run_blocking(&*self.platform.spawn, work).await.ok_or(QueryError::Stopped)?
-    }
-
-    fn chunks<R: Send + 'static>(
-        &self,
-        next: impl FnMut() -> Result<Option<Vec<R>>, QueryError> + Send + 'static,
-    ) -> Chunks<R> {
-        let chunks = stream::try_unfold((self.clone(), next), |(api, mut next)| async move {
-            let (chunk, next) = api.offload(move || Ok((next()?, next))).await?;
-            Ok(chunk.map(|rows| (rows, (api, next))))
-        });
-        chunks.boxed()
     }
 
     async fn respond<R: ExportRow + Send>(

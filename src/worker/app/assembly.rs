@@ -223,6 +223,7 @@ impl Worker {
             hot,
             coverage,
             service_levels: Arc::default(),
+            read_pool: Arc::default(),
             handles,
             metrics,
             lag_thresholds: (lag.active_active_lag, lag.active_passive_lag),

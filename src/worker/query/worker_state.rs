@@ -1,5 +1,6 @@
 //! The parts of a running worker that queries, the API and the metrics read.
 
+use crate::query::reads::ReadPool;
 use crate::query::service_levels::ServiceLevels;
 use crate::replication::access::Access;
 use crate::replication::peers::Regions;
@@ -30,6 +31,7 @@ pub struct WorkerState {
     pub hot: Arc<HotTier>,
     pub coverage: Arc<CoverageTracker>,
     pub service_levels: Arc<ServiceLevels>,
+    pub read_pool: Arc<ReadPool>,
     pub handles: Arc<BTreeMap<ScopeId, ScopeHandle>>,
     pub metrics: Metrics,
     /// The delivery delays above which a link counts as lagging: for active-active and for active-passive links.

@@ -4,11 +4,11 @@
 //! served outside that region, even to a listed member. Only a sealed sink serves a tail.
 
 use crate::replication::access::Access;
-use crate::replication::copies::OpenSnapshots;
 use crate::replication::protocol::{
     self, FETCH, FORKS, FetchRequest, ForksRequest, PING, POSITION, PositionRequest,
     RESPONSE_BYTES_MAX, ROWS, RowsRequest, SinkHead, TAIL, TailRequest, WAIT_MS_MAX,
 };
+use crate::replication::snapshots::OpenSnapshots;
 use crate::storage::fenced_log::fence::{Sink, SinkError};
 use async_trait::async_trait;
 use bytes::Bytes;

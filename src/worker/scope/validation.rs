@@ -3,7 +3,7 @@
 //! A tier's [`Validator`] checks recent data at startup, when a promotion requests it, after a partition and on a
 //! schedule, and more often while a check fails. Its scrub covers older data, using a bounded share of one core.
 
-mod enhanced;
+mod enhanced_alerting;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +27,7 @@ use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::boxed;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::net::{Peer, ServiceError};
-use enhanced::EnhancedAlerting;
+use enhanced_alerting::EnhancedAlerting;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -262,7 +262,8 @@ impl ValidationSchedule {
     }
 
     fn interval(&self, retries: u32) -> Duration {
-        let enhanced = self.results.state().enhanced.map_or(Duration::MAX, |_| enhanced::INTERVAL);
+        let enhanced =
+            self.results.state().enhanced.map_or(Duration::MAX, |_| enhanced_alerting::INTERVAL);
         self.validate_every.min(enhanced).min(match retries {
             0 => Duration::MAX,
             1..=QUICK_RETRIES => RETRY_INTERVAL,

@@ -3,7 +3,7 @@
 //! The first request starts a task that recomputes them after every change. The task ends when requests stop.
 
 use super::{
-    ApiCall, ApiResult, ErrorResponse, Params, Scopes, WorkerApi, encoder, problem, query,
+    ApiCall, ApiResult, ErrorResponse, Params, Scopes, WorkerApi, encoder, parameters, problem,
     with_origin,
 };
 use crate::lock;
@@ -74,7 +74,9 @@ type TaskKey = (ScopeId, bool);
 
 /// The running factor tasks, each with the time of its last request.
 #[derive(Default)]
-pub(super) struct FactorTasks(Mutex<BTreeMap<TaskKey, (Instant, watch::Receiver<SnapshotResult>)>>);
+pub(in crate::api) struct FactorTasks(
+    Mutex<BTreeMap<TaskKey, (Instant, watch::Receiver<SnapshotResult>)>>,
+);
 
 pub(in crate::api) async fn factors(
     ApiCall { api, peer }: ApiCall,
@@ -82,14 +84,14 @@ pub(in crate::api) async fn factors(
 ) -> ApiResult<Response> {
     api.scope_for_rows(&peer, None, q.group.as_deref())?;
     let scopes = api.scopes(&peer, q.group.as_deref(), true)?;
-    let selection = query::sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let selection = parameters::sources(q.venues.as_deref(), q.symbols.as_deref())?;
     let sort = q.sort.as_deref().map(factor_named).transpose()?;
     let snapshot = api.latest_factors(scopes.clone()).await;
     let snapshot = snapshot.map_err(|error| problem(503, "unreadable", error))?;
     if selection != Selection::everything() {
-        query::ensure_known(&selection, api.known_sources(&peer, snapshot.history.as_ref()))?;
+        parameters::ensure_known(&selection, api.known_sources(&peer, snapshot.history.as_ref()))?;
         let live = snapshot.reader.live.iter().map(|it| it.source.to_string());
-        query::ensure_known(&selection, api.known_sources(&peer, None).chain(live))
+        parameters::ensure_known(&selection, api.known_sources(&peer, None).chain(live))
             .map_err(|_| not_live_error(&selection))?;
     }
     let now = api.session.reader_time();
@@ -154,7 +156,7 @@ impl WorkerApi {
     async fn latest_factors(&self, scopes: Scopes) -> Result<Arc<Snapshot>, Arc<QueryError>> {
         let key = (scopes.main.sink.scope().clone(), scopes.cold.is_some());
         let mut computed = {
-            let mut tasks = lock(&self.reads.factors.0);
+            let mut tasks = lock(&self.factor_tasks.0);
             let (requested_at, computed) = tasks.entry(key.clone()).or_insert_with(|| {
                 let (sender, computed) = watch::channel(None);
                 let task = self.clone().run_factor_task(key, scopes, sender);
@@ -191,7 +193,7 @@ impl WorkerApi {
             if !matches!(timeout(POLL_INTERVAL, changes.changed()).await, Ok(Ok(())) | Err(_)) {
                 return;
             }
-            let mut tasks = lock(&self.reads.factors.0);
+            let mut tasks = lock(&self.factor_tasks.0);
             if tasks.get(&key).is_none_or(|(used_at, _)| used_at.elapsed() > TASK_IDLE_TIMEOUT) {
                 tasks.remove(&key);
                 return;

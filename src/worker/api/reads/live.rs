@@ -7,7 +7,7 @@ mod candles;
 mod cursor;
 mod trades;
 
-use super::{ApiCall, ApiResult, Params, problem, query};
+use super::{ApiCall, ApiResult, Params, parameters, problem};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -41,10 +41,10 @@ pub(in crate::api) async fn stream(
     headers: HeaderMap,
     Params(q): Params<StreamQuery>,
 ) -> ApiResult<Response> {
-    let selection = query::sources(q.venues.as_deref(), q.symbols.as_deref())?;
-    let interval = query::interval(q.interval.as_deref())?;
+    let selection = parameters::sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let interval = parameters::interval(q.interval.as_deref())?;
     let wanted: BTreeSet<&str> =
-        query::list(q.events.as_deref().or(Some("trades,candles"))).collect();
+        parameters::list(q.events.as_deref().or(Some("trades,candles"))).collect();
     if wanted.is_empty() || wanted.iter().any(|it| !["trades", "candles"].contains(it)) {
         return Err(problem(400, "malformed_query", "events must be trades, candles or both"));
     }
@@ -68,7 +68,7 @@ pub(in crate::api) async fn stream(
         let watch = TradeWatch::new(&api, &peer, &selection, after.map(|it| it.trade));
         parts.push(stream::unfold(watch, TradeWatch::step).boxed());
     }
-    query::ensure_known(&selection, api.known_sources(&peer, None))?;
+    parameters::ensure_known(&selection, api.known_sources(&peer, None))?;
     // End the response when either substream ends, so that trades or candles never stop unnoticed.
     let parts = parts.into_iter().map(|part| part.map(Some).chain(stream::iter([None])));
     let steps = stream::select_all(parts)

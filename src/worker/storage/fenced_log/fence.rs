@@ -16,13 +16,13 @@
 //! The sink has no knowledge of leases (the writer supplies a `LeaseCheck`), the network or the meaning of rows.
 
 mod catch_up;
-mod copies;
 mod open;
 mod recovery;
+mod snapshots;
 
-pub use copies::RowsCopy;
 pub use open::{SinkConfig, SinkOpenError};
 pub use recovery::Replacement;
+pub use snapshots::RowsCopy;
 
 use crate::lock;
 use crate::storage::fenced_log::fork::{self, ForkStore, RowCounter};

@@ -1,0 +1,179 @@
+//! Opens the readers of candles and trades for a request, and runs them on a bounded number of blocking threads.
+
+use super::worker_state::WorkerState;
+use crate::ingest::model::Source;
+use crate::query::QueryError;
+use crate::query::candles::{CandleReader, selects};
+use crate::query::history::{FileCache, TableSnapshot};
+use crate::query::timelines::{self, QualitySummary};
+use crate::run_blocking;
+use crate::tiers::cold::last_replicated_seq;
+use crate::tiers::cold::writer::to_table_trade;
+use crate::tiers::handle::{ScopeData, ScopeHandle};
+use cryptorun_archive::responses::DataOrigin;
+use cryptorun_archive::scan::Selection;
+use cryptorun_archive::trades::TableTrade;
+use cryptorun_core::types::quality::{Quality, UnprovenReason};
+use cryptorun_core::types::time::WallTime;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Maximum chunks processed concurrently, across all requests.
+const THREADS_MAX: usize = 2;
+/// Trades per read from the event log.
+const LIVE_PAGE_TRADES: usize = 10_000;
+
+pub type Chunks<R> = BoxStream<'static, Result<Vec<R>, QueryError>>;
+
+/// The threads and the file cache that all reads share.
+pub struct ReadPool {
+    threads: Arc<Semaphore>,
+    files: Arc<FileCache>,
+}
+
+impl Default for ReadPool {
+    fn default() -> Self {
+        Self { threads: Arc::new(Semaphore::new(THREADS_MAX)), files: Arc::default() }
+    }
+}
+
+/// The warm and cold scopes of a group that the caller may read here. At least one is present.
+#[derive(Clone)]
+pub struct Scopes {
+    pub warm: Option<ScopeHandle>,
+    pub cold: Option<ScopeHandle>,
+    /// The warm scope if present, otherwise the cold scope.
+    pub main: ScopeHandle,
+}
+
+impl WorkerState {
+    pub(crate) async fn history(
+        &self,
+        scopes: &Scopes,
+        at: Option<WallTime>,
+    ) -> Result<Option<TableSnapshot>, QueryError> {
+        let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) = &scopes.cold else {
+            return Ok(None);
+        };
+        let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.read_pool.files));
+        let settled = last_replicated_seq(sink, &self.session);
+        self.offload(move || TableSnapshot::open(copier, cache, settled, at)).await.map(Some)
+    }
+
+    pub(crate) async fn candle_reader(
+        &self,
+        scopes: &Scopes,
+        selection: &Selection,
+        at: Option<WallTime>,
+    ) -> Result<(CandleReader, Option<TableSnapshot>), QueryError> {
+        let history = self.history(scopes, at).await?;
+        let warm = scopes.warm.as_ref().and_then(|it| it.candles().ok());
+        let warm =
+            warm.map(|candles| (candles.clone(), self.followed_sources(scopes).cloned().collect()));
+        let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
+        let now = at.unwrap_or(self.session.reader_time());
+        let reader =
+            self.offload(move || CandleReader::open(&hot, warm, tables, &selection, now)).await?;
+        Ok((reader, history))
+    }
+
+    pub(crate) fn followed_sources<'a>(
+        &'a self,
+        scopes: &'a Scopes,
+    ) -> impl Iterator<Item = &'a Source> {
+        self.hot.sources().iter().filter(|it| self.hot.is_part_of(it, scopes.main.sink.scope()))
+    }
+
+    /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
+    pub(crate) fn summary_of_trades(
+        &self,
+        scopes: &Scopes,
+        history: &TableSnapshot,
+        selection: &Selection,
+        with_log: bool,
+    ) -> QualitySummary {
+        let now = self.session.reader_time();
+        let live = self.followed_sources(scopes).filter(|it| selects(selection, it));
+        let live: Vec<_> = live
+            .map(|it| (it, timelines::of_trades(&self.hot, it, history, with_log, now)))
+            .collect();
+        let names: BTreeSet<String> = live.iter().map(|(source, _)| source.to_string()).collect();
+        let has_others =
+            history.ids.keys().any(|it| selection.has_named_source(it) && !names.contains(it));
+        let timelines = live.iter().map(|(source, timeline)| (*source, timeline));
+        let summary = timelines::summarize(timelines, &selection.times, Some(history), has_others);
+        QualitySummary {
+            proven_to: summary.proven_to.filter(|_| with_log || history.proofs.newest().is_some()),
+            ..summary
+        }
+    }
+
+    /// Builds a response's provenance. Without a live source or proofs, the scope's own staleness is reported.
+    pub(crate) fn origin(
+        &self,
+        scopes: &Scopes,
+        history: Option<&TableSnapshot>,
+        summary: QualitySummary,
+    ) -> DataOrigin {
+        let QualitySummary { proven_to, doubt, withheld } = summary;
+        let facts = self.aged_by_proof(self.provenance(&scopes.main), proven_to);
+        let versions = history.into_iter().flat_map(|it| &it.versions);
+        DataOrigin {
+            region: self.region.clone(),
+            authority: facts.authority.to_owned(),
+            token: facts.token,
+            position: scopes.main.sink.view().end,
+            staleness: facts.staleness,
+            proven_to,
+            quality: Some(Quality::of(doubt)),
+            reason: UnprovenReason::reason(doubt).to_owned(),
+            withheld,
+            watermark: facts.watermark,
+            tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),
+        }
+    }
+
+    /// Returns a source's trades above an id from the hot tier.
+    pub(crate) fn live_trades(
+        &self,
+        source: Source,
+        after: u64,
+        selection: &Selection,
+    ) -> Chunks<TableTrade> {
+        let start = (Arc::clone(&self.hot), source, Some(after), selection.times.clone());
+        let pages = stream::unfold(start, |(hot, source, after, times)| async move {
+            let view = hot.read_with_evicted(&source, after?, LIVE_PAGE_TRADES).await?;
+            let next = view.trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.trade.id);
+            let selected = view.trades.iter().filter(|it| times.contains(&it.trade.at_us));
+            let trades: Vec<TableTrade> = selected.map(|it| to_table_trade(&it.trade)).collect();
+            Some((Ok(trades), (hot, source, next, times)))
+        });
+        pages.boxed()
+    }
+
+    /// Runs blocking work on a blocking thread, limited to [`THREADS_MAX`] at a time.
+    pub(crate) async fn offload<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<T, QueryError> {
+        let turn = Arc::clone(&self.read_pool.threads).acquire_owned().await;
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        run_blocking(&*self.platform.spawn, work).await.ok_or(QueryError::Stopped)?
+    }
+
+    pub(crate) fn chunks<R: Send + 'static>(
+        &self,
+        next: impl FnMut() -> Result<Option<Vec<R>>, QueryError> + Send + 'static,
+    ) -> Chunks<R> {
+        let chunks = stream::try_unfold((self.clone(), next), |(worker, mut next)| async move {
+            let (chunk, next) = worker.offload(move || Ok((next()?, next))).await?;
+            Ok(chunk.map(|rows| (rows, (worker, next))))
+        });
+        chunks.boxed()
+    }
+}
