@@ -44,11 +44,11 @@ pub fn merge<R: ChunkReader + 'static>(
     let mut to = new_writer(to, Arc::clone(&schema), layout.increasing_columns)?;
     let (mut group, mut rows) = (Vec::new(), 0);
     visit_sorted(layout, &schema, &files, |columns, range| {
-        let taken = range.len().min(GROUP_ROWS - len(&group));
-        add(&mut group, columns, range.start..range.start + taken);
+        let taken = range.len().min(GROUP_ROWS - row_count(&group));
+        append_rows(&mut group, columns, range.start..range.start + taken);
         rows += taken as u64;
-        if len(&group) == GROUP_ROWS {
-            flush(&mut to, &mut group)?;
+        if row_count(&group) == GROUP_ROWS {
+            write_row_group(&mut to, &mut group)?;
             if is_cancelled() {
                 return Err(FileError::Cancelled);
             }
@@ -56,7 +56,7 @@ pub fn merge<R: ChunkReader + 'static>(
         Ok(taken)
     })?;
     if !group.is_empty() {
-        flush(&mut to, &mut group)?;
+        write_row_group(&mut to, &mut group)?;
     }
     to.close()?;
     Ok(rows)
@@ -83,7 +83,7 @@ pub(crate) fn visit_sorted<R: ChunkReader + 'static>(
     while let Some((first, end)) = next_range(layout, &runs) {
         let run = &mut runs[first];
         run.at += visit(&run.rows, run.at..end)?;
-        if run.at == len(&run.rows) && !run.read_batch()? {
+        if run.at == row_count(&run.rows) && !run.read_batch()? {
             runs.swap_remove(first);
         }
     }
@@ -191,7 +191,7 @@ fn next_range<R: ChunkReader>(
     let first = (0..runs.len()).min_by(by_next_row)?;
     let second = (0..runs.len()).filter(|run| *run != first).min_by(by_next_row);
     let (run, mut end) = (&runs[first], runs[first].at + 1);
-    while end < len(&run.rows)
+    while end < row_count(&run.rows)
         && second.is_none_or(|second| compare((run, end), &runs[second]).is_le())
     {
         end += 1;
@@ -199,11 +199,11 @@ fn next_range<R: ChunkReader>(
     Some((first, end))
 }
 
-fn len(columns: &[Column]) -> usize {
+fn row_count(columns: &[Column]) -> usize {
     columns.first().map_or(0, Column::len)
 }
 
-fn add(group: &mut Vec<Column>, columns: &[Column], rows: Range<usize>) {
+fn append_rows(group: &mut Vec<Column>, columns: &[Column], rows: Range<usize>) {
     if group.is_empty() {
         group.extend(columns.iter().map(Column::empty));
     }
@@ -213,7 +213,7 @@ fn add(group: &mut Vec<Column>, columns: &[Column], rows: Range<usize>) {
     }
 }
 
-fn flush<W: Write + Send>(
+fn write_row_group<W: Write + Send>(
     to: &mut SerializedFileWriter<W>,
     columns: &mut Vec<Column>,
 ) -> Result<(), FileError> {
@@ -455,7 +455,7 @@ mod tests {
         *run.rows.last_mut().unwrap() = Column { values: Values::Decimal(fees), def_levels };
         let mut to =
             new_writer(Vec::new(), schema.clone(), trades::LAYOUT.increasing_columns).unwrap();
-        flush(&mut to, &mut run.rows).unwrap();
+        write_row_group(&mut to, &mut run.rows).unwrap();
         to.into_inner().unwrap().into()
     }
 

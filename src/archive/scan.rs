@@ -43,13 +43,13 @@ impl Selection {
 
     /// Selects the sources with names such as `kraken:BTC/USD`, and all other combinations of their venues and symbols.
     pub fn of_sources<'a>(names: impl IntoIterator<Item = &'a String>) -> Self {
-        let sources = names.into_iter().filter_map(|name| split(name));
+        let sources = names.into_iter().filter_map(|name| parse_source(name));
         let (venues, symbols) = sources.map(|(venue, symbol)| (venue.to_owned(), symbol)).unzip();
         Self { venues, symbols, ..Self::everything() }
     }
 
     pub fn has_named_source(&self, name: &str) -> bool {
-        split(name).is_some_and(|(venue, symbol)| self.has_source(venue, &symbol))
+        parse_source(name).is_some_and(|(venue, symbol)| self.has_source(venue, &symbol))
     }
 
     /// Returns whether the file's symbol range may contain a selected symbol.
@@ -65,7 +65,7 @@ impl Selection {
         Self { times, ..self.clone() }
     }
 
-    fn may_be_in(&self, group: &RowGroupMetaData, time: usize) -> bool {
+    fn may_be_in_group(&self, group: &RowGroupMetaData, time: usize) -> bool {
         let overlaps = match group.column(time).statistics() {
             Some(Statistics::Int64(times)) => {
                 times.min_opt().is_none_or(|first| first.cast_unsigned() < self.times.end)
@@ -74,18 +74,19 @@ impl Selection {
             _ => true,
         };
         overlaps
-            && (self.venues.is_empty() || self.venues.iter().any(|it| may_have(group, VENUE, it)))
+            && (self.venues.is_empty()
+                || self.venues.iter().any(|it| group_may_contain(group, VENUE, it)))
             && (self.symbols.is_empty()
-                || self.symbols.iter().any(|it| may_have(group, SYMBOL, it.as_str())))
+                || self.symbols.iter().any(|it| group_may_contain(group, SYMBOL, it.as_str())))
     }
 }
 
-fn split(source: &str) -> Option<(&str, Symbol)> {
+fn parse_source(source: &str) -> Option<(&str, Symbol)> {
     let (venue, symbol) = source.split_once(':')?;
     Some((venue, Symbol::parse_exact(symbol).ok()?))
 }
 
-fn may_have(group: &RowGroupMetaData, column: usize, value: &str) -> bool {
+fn group_may_contain(group: &RowGroupMetaData, column: usize, value: &str) -> bool {
     group.column(column).statistics().is_none_or(|it| {
         it.min_bytes_opt().is_none_or(|least| least <= value.as_bytes())
             && it.max_bytes_opt().is_none_or(|most| value.as_bytes() <= most)
@@ -193,8 +194,9 @@ impl<R: ChunkReader + 'static> Scanner<R> {
             if group_metadata.num_columns() <= time + 3 {
                 return Err(FileError::SchemaMismatch);
             }
-            if !selection.may_be_in(group_metadata, time)
-                || interval.is_some_and(|it| !may_have(group_metadata, INTERVAL, it.as_str()))
+            if !selection.may_be_in_group(group_metadata, time)
+                || interval
+                    .is_some_and(|it| !group_may_contain(group_metadata, INTERVAL, it.as_str()))
             {
                 continue;
             }

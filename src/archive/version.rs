@@ -96,7 +96,7 @@ pub struct TableSettings {
 }
 
 impl TableSettings {
-    fn of(metadata: &serde_json::Value) -> Option<Self> {
+    fn from_metadata(metadata: &serde_json::Value) -> Option<Self> {
         let created = WallTime(metadata["createdTime"].as_u64()?);
         let keep = metadata["configuration"]["delta.deletedFileRetentionDuration"].as_str()?;
         let (count, unit) = keep.strip_prefix("interval ")?.split_once(' ')?;
@@ -227,8 +227,8 @@ impl DataFile {
 /// An error in parsing a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VersionError {
-    #[error("line {line} of a table's log cannot be read: {why}")]
-    Line { line: usize, why: String },
+    #[error("line {line} of a table's log cannot be read: {cause}")]
+    Line { line: usize, cause: String },
     #[error("a table's log names the file {path}, which cryptorun did not write")]
     Path { path: String },
     #[error("an entry of a table's log has no writer")]
@@ -387,13 +387,13 @@ impl Version {
             if line.is_empty() {
                 continue;
             }
-            let wrong = |why: String| VersionError::Line { line: at + 1, why };
-            match serde_json::from_slice(line).map_err(|error| wrong(error.to_string()))? {
+            let invalid = |cause: String| VersionError::Line { line: at + 1, cause };
+            match serde_json::from_slice(line).map_err(|error| invalid(error.to_string()))? {
                 Action::CommitInfo(found) => info = Some(*found),
                 Action::Protocol(_) => {}
                 Action::MetaData(found) => {
-                    let found = TableSettings::of(&found);
-                    settings = Some(found.ok_or_else(|| wrong("no retention".to_owned()))?);
+                    let found = TableSettings::from_metadata(&found);
+                    settings = Some(found.ok_or_else(|| invalid("no retention".to_owned()))?);
                 }
                 Action::Add(add) => files.push(add.file.into_data_file(at + 1)?),
                 Action::Remove(remove) => replaced.push(remove.file.into_data_file(at + 1)?),
@@ -413,15 +413,15 @@ impl Version {
 impl FileInfo {
     /// Converts the action on the given line of a log entry into a [`DataFile`].
     fn into_data_file(self, line: usize) -> Result<DataFile, VersionError> {
-        let wrong = |why: String| VersionError::Line { line, why };
+        let invalid = |cause: String| VersionError::Line { line, cause };
         let Some(named) = DataFile::from_path(&self.path) else {
             return Err(VersionError::Path { path: self.path });
         };
         let stats: Stats =
-            serde_json::from_str(&self.stats).map_err(|error| wrong(error.to_string()))?;
+            serde_json::from_str(&self.stats).map_err(|error| invalid(error.to_string()))?;
         let span = self.tags.get("span_us").and_then(|span| span.split_once(' '));
         let span = span.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-        let (first_us, last_us) = span.ok_or_else(|| wrong("no span".to_owned()))?;
+        let (first_us, last_us) = span.ok_or_else(|| invalid("no span".to_owned()))?;
         let (bytes, rows) = (self.size, stats.num_records);
         let symbols = stats.min_values.symbol.zip(stats.max_values.symbol);
         let csv_of = named.csv_of.map(|unknown| {

@@ -48,7 +48,7 @@ const OPENAPI: &str = include_str!("../../docs/openapi-worker.json");
 const ROWS_MAX: usize = 10_000;
 const DEFAULT_ROW_LIMIT: usize = 500;
 /// Maximum time that a request may wait for `min_position`.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const POSITION_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// How long shutdown waits for in-flight requests before the worker's files are closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -207,7 +207,7 @@ fn with_headers<const N: usize>(
     response
 }
 
-fn source(venue: Option<&str>, symbol: &str) -> ApiResult<Source> {
+fn parse_source(venue: Option<&str>, symbol: &str) -> ApiResult<Source> {
     let symbol =
         symbol.parse::<Symbol>().map_err(|error| problem(400, "malformed_symbol", error))?;
     let venue = venue.map_or(Ok(VenueId::Kraken), str::parse::<VenueId>);

@@ -106,10 +106,10 @@ impl ScopeContext {
             }
         };
         let view = self.sink.view();
-        let behind =
+        let ends_with_barrier =
             view.last.is_some_and(|last| last.kind == BatchKind::Barrier && last.token == token);
         let holds = self.session.holds(self.sink.scope()).is_some_and(|held| held.token == token);
-        if view.end != end || !behind || !holds {
+        if view.end != end || !ends_with_barrier || !holds {
             report.await;
             return None;
         }
@@ -166,8 +166,8 @@ impl<T: TierWriter> ScopeWorker<T> {
             match session.directive(&scope) {
                 Some(directive) => {
                     let status = self.context.status.clone();
-                    let news = directive_or_lease_changed(&session, &status, &directive, &stop);
-                    self.run_directive(directive.clone(), &stop, news).await;
+                    let changed = directive_or_lease_changed(&session, &status, &directive, &stop);
+                    self.run_directive(directive.clone(), &stop, changed).await;
                 }
                 None => {
                     let mut directives = session.watch_directives();
@@ -184,7 +184,7 @@ impl<T: TierWriter> ScopeWorker<T> {
         &mut self,
         directive: Directive,
         stop: &CancellationToken,
-        news: impl Future<Output = ()>,
+        changed: impl Future<Output = ()>,
     ) {
         self.context.regions.register_peers(&directive);
         self.context.set_rev(directive.rev);
@@ -196,8 +196,8 @@ impl<T: TierWriter> ScopeWorker<T> {
         }
         match self.context.sink.acknowledge(directive.epochs.clone()).await {
             Ok(cut) => {
-                if let Some(why) = self.acknowledge_error.take() {
-                    self.context.sink.clear_degraded(&why);
+                if let Some(cause) = self.acknowledge_error.take() {
+                    self.context.sink.clear_degraded(&cause);
                 }
                 if cut {
                     self.rejoining = true;
@@ -212,36 +212,36 @@ impl<T: TierWriter> ScopeWorker<T> {
                 tracing::error!(scope = %directive.scope, %error, "epochs not acknowledged");
                 self.acknowledge_error = Some(error.to_string());
                 self.context.sink.set_degraded(self.acknowledge_error.clone());
-                return wait_for_change(news).await;
+                return wait_for_change(changed).await;
             }
         }
         let held = self.context.session.holds(&directive.scope);
         match &directive.want {
             Want::Idle => {
                 self.set_role(Role::CatchingUp, Token::NONE);
-                wait_for_change(news).await;
+                wait_for_change(changed).await;
             }
             Want::Primary { token, start } => match held {
                 Some(held) if held.token == *token => {
-                    self.run_epoch(&directive, *token, *start, stop, news).await;
+                    self.run_epoch(&directive, *token, *start, stop, changed).await;
                 }
                 _ if self.should_write_isolated(&directive, *token) => {
                     self.tier.run_isolated(&self.context, stop).await;
                 }
                 _ => {
                     self.context.session.renew_now();
-                    wait_for_change(news).await;
+                    wait_for_change(changed).await;
                 }
             },
             Want::Drain { token, .. } => match held {
                 Some(held) if held.token == *token => {
-                    self.run_epoch(&directive, *token, held.start, stop, news).await;
+                    self.run_epoch(&directive, *token, held.start, stop, changed).await;
                 }
-                _ => wait_for_change(news).await,
+                _ => wait_for_change(changed).await,
             },
             Want::HandOver(over) => {
                 self.context.hand_over(over).await;
-                wait_for_change(news).await;
+                wait_for_change(changed).await;
             }
             Want::Replica { upstream, token } => {
                 if let Some(held) = held.filter(|held| held.token <= *token) {
@@ -249,14 +249,14 @@ impl<T: TierWriter> ScopeWorker<T> {
                     let end = self.context.sink.view().end;
                     self.context.client.release(&directive.scope, held.token, end, None).await;
                 }
-                self.follow(&directive, upstream.as_ref(), *token, news).await;
+                self.follow(&directive, upstream.as_ref(), *token, changed).await;
             }
             Want::Seal { token } => {
                 self.seal(*token).await;
-                wait_for_change(news).await;
+                wait_for_change(changed).await;
             }
             Want::FetchTail { token, to, from } => {
-                self.fetch_tail(*token, *to, from, news).await;
+                self.fetch_tail(*token, *to, from, changed).await;
             }
         }
     }
@@ -275,13 +275,13 @@ impl<T: TierWriter> ScopeWorker<T> {
         token: Token,
         start: Position,
         stop: &CancellationToken,
-        news: impl Future<Output = ()>,
+        changed: impl Future<Output = ()>,
     ) {
         let view = self.context.sink.view();
-        let goes_on = view.last.is_some_and(|last| last.token == token);
-        if !goes_on && view.end != start {
+        let continues_epoch = view.last.is_some_and(|last| last.token == token);
+        if !continues_epoch && view.end != start {
             // The grant assumes a chain that ends at `start`. Fetch any missing records from other regions first.
-            return self.follow(directive, None, token, news).await;
+            return self.follow(directive, None, token, changed).await;
         }
         // Bring the store up to date first, or the tier would write the newest records' rows again.
         let end = match self.context.sink.ensure_stored().await {
@@ -297,7 +297,7 @@ impl<T: TierWriter> ScopeWorker<T> {
         self.context.status.send_modify(|status| status.role = role);
         if let EpochEnd::Failed(why) = &end {
             self.record_write_failure(why);
-            drop(tokio::time::timeout(WRITE_RETRY_DELAY, news).await);
+            drop(tokio::time::timeout(WRITE_RETRY_DELAY, changed).await);
         }
         // After a new directive, leave the renewal to the next action, so that it reports the result, especially a
         // seal. A renewal already in flight would delay that report by a round trip and a commit.
@@ -329,11 +329,11 @@ impl<T: TierWriter> ScopeWorker<T> {
         token: Token,
         to: Position,
         from: &[RegionName],
-        news: impl Future<Output = ()>,
+        changed: impl Future<Output = ()>,
     ) {
         self.seal(token).await;
         if self.context.sink.view().end == to {
-            return wait_for_change(news).await;
+            return wait_for_change(changed).await;
         }
         tokio::select! {
                     fetched = self.follower.fetch_tail(token, to, from) => match fetched {
@@ -347,7 +347,7 @@ impl<T: TierWriter> ScopeWorker<T> {
                             tokio::time::sleep(RETRY_DELAY).await;
                         }
                     },
-                    () = news => {}
+                    () = changed => {}
                 }
     }
 
@@ -357,13 +357,13 @@ impl<T: TierWriter> ScopeWorker<T> {
         directive: &Directive,
         upstream: Option<&RegionName>,
         token: Token,
-        news: impl Future<Output = ()>,
+        changed: impl Future<Output = ()>,
     ) {
         if self.context.status.borrow().token != token {
             let role = if self.rejoining { Role::Rejoining } else { Role::CatchingUp };
             self.set_role(role, token);
         }
-        tokio::pin!(news);
+        tokio::pin!(changed);
         loop {
             let step = {
                 // Keep the same request in flight while venue events are processed.
@@ -379,7 +379,7 @@ impl<T: TierWriter> ScopeWorker<T> {
                                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                             }
                         }
-                        () = &mut news => return,
+                        () = &mut changed => return,
                     }
                 }
             };
@@ -486,8 +486,8 @@ fn set_rev(status: &watch::Sender<ScopeWorkerStatus>, rev: u64) {
 }
 
 /// Waits for a directive or lease change, for at most `RECHECK_INTERVAL`.
-async fn wait_for_change(news: impl Future<Output = ()>) {
-    let _ = tokio::time::timeout(RECHECK_INTERVAL, news).await;
+async fn wait_for_change(changed: impl Future<Output = ()>) {
+    let _ = tokio::time::timeout(RECHECK_INTERVAL, changed).await;
 }
 
 #[cfg(test)]
@@ -510,13 +510,13 @@ mod tests {
             (watch::Sender::new(ScopeWorkerStatus::default()), CancellationToken::new());
         let first = replica(1, Token::NONE);
         session.direct(vec![first.clone()]);
-        let mut news = Box::pin(directive_or_lease_changed(&session, &status, &first, &stop));
-        assert_eq!(news.as_mut().now_or_never(), None);
+        let mut changed = Box::pin(directive_or_lease_changed(&session, &status, &first, &stop));
+        assert_eq!(changed.as_mut().now_or_never(), None);
         session.direct(vec![replica(2, Token::NONE)]);
-        assert_eq!(news.as_mut().now_or_never(), None);
+        assert_eq!(changed.as_mut().now_or_never(), None);
         assert_eq!(status.borrow().rev, 2);
         session.direct(vec![replica(3, Token { incarnation: 0, epoch: 1 })]);
-        assert_eq!(news.as_mut().now_or_never(), Some(()));
+        assert_eq!(changed.as_mut().now_or_never(), Some(()));
         let rev = status.borrow().rev;
         assert_eq!(rev, 2, "a changed directive's revision is set only when it is carried out");
     }

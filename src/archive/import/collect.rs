@@ -17,14 +17,14 @@ const REORDER_WINDOW_US: u64 = 60 * SECOND_US;
 /// The maximum number of rows that are buffered for reordering.
 const BUFFERED_ROWS_MAX: usize = 10 * ROWS_MAX;
 /// The maximum number of days per batch. Each day becomes a file, and live trades wait while they are written.
-const DAYS_MAX: usize = 200;
+const BATCH_DAYS_MAX: usize = 200;
 const DAY_US: u64 = 24 * 60 * 60 * SECOND_US;
 /// The maximum number of runs of consecutive ids, because a table version lists every run.
-const RUNS_MAX: usize = 2_000;
+const ID_RUNS_MAX: usize = 2_000;
 /// The maximum number of groups per batch, so that their headers fit within the batch size limit.
 const GROUPS_MAX: usize = 10_000;
 /// A recorder may write a trade a few times, but a large batch that averages more copies than this is rejected.
-const COPIES_MAX: usize = 1_000;
+const COPIES_PER_TRADE_MAX: usize = 1_000;
 
 type SourceKey = (Cow<'static, str>, Symbol);
 
@@ -173,7 +173,7 @@ struct SourceBuffer {
     /// The buffered trades, in file order.
     trades: Vec<TableTrade>,
     /// The second, since 1970, of the last row that was sent.
-    sent_to: Option<u64>,
+    last_sent_second: Option<u64>,
 }
 
 #[derive(Default)]
@@ -192,16 +192,16 @@ impl Collector {
     /// Adds a row, and returns batches once enough rows are buffered.
     pub fn add(&mut self, trade: TableTrade) -> Result<Vec<Vec<Group>>, CollectError> {
         let (at, second) = (WallTime(trade.at_us / 1000), second_of(&trade));
-        let held = self.buffers.entry((trade.venue.clone(), trade.symbol.clone())).or_default();
-        let is_late = held.sent_to.is_some_and(|sent_to| match self.order {
-            Some(RowOrder::OldestFirst) => second <= sent_to,
-            Some(RowOrder::NewestFirst) => second >= sent_to,
+        let buffer = self.buffers.entry((trade.venue.clone(), trade.symbol.clone())).or_default();
+        let is_late = buffer.last_sent_second.is_some_and(|last_sent_second| match self.order {
+            Some(RowOrder::OldestFirst) => second <= last_sent_second,
+            Some(RowOrder::NewestFirst) => second >= last_sent_second,
             None => false,
         });
         if is_late {
             return Err(CollectError::OutOfOrder { at });
         }
-        held.trades.push(trade);
+        buffer.trades.push(trade);
         self.rows += 1;
         if self.rows < self.flush_threshold {
             return Ok(Vec::new());
@@ -221,14 +221,15 @@ impl Collector {
 
     fn flush(&mut self, is_end: bool) -> Result<Vec<Vec<Group>>, CollectError> {
         let mut batches = BatchBuilder::default();
-        for ((venue, symbol), held) in &mut self.buffers {
+        for ((venue, symbol), buffer) in &mut self.buffers {
             let source_name = format!("{venue}:{symbol}");
             let trades = match self.order {
-                Some(order) => held.take_ready(order, is_end),
+                Some(order) => buffer.take_ready(order, is_end),
                 None => {
-                    let count = held.trades.len();
-                    let trades = distinct(std::mem::take(&mut held.trades), &source_name)?;
-                    if count > ROWS_MAX / 2 && count > trades.len() * COPIES_MAX {
+                    let count = buffer.trades.len();
+                    let trades =
+                        sort_and_deduplicate(std::mem::take(&mut buffer.trades), &source_name)?;
+                    if count > ROWS_MAX / 2 && count > trades.len() * COPIES_PER_TRADE_MAX {
                         return Err(CollectError::Repetitive { source_name });
                     }
                     *self.repeated.entry(source_name).or_default() += (count - trades.len()) as u64;
@@ -237,7 +238,7 @@ impl Collector {
             };
             batches.add(trades, self.order.is_some())?;
         }
-        self.rows = self.buffers.values().map(|held| held.trades.len()).sum();
+        self.rows = self.buffers.values().map(|buffer| buffer.trades.len()).sum();
         batches.close();
         Ok(batches.done)
     }
@@ -254,7 +255,7 @@ impl BatchBuilder {
             let mut count = 0;
             for unit in trades.chunk_by(|a, b| has_synthetic_ids && second_of(a) == second_of(b)) {
                 let day = unit[0].at_us / DAY_US;
-                let is_full = self.days.len() == DAYS_MAX && !self.days.contains(&day);
+                let is_full = self.days.len() == BATCH_DAYS_MAX && !self.days.contains(&day);
                 if is_full
                     || self.rows + count + unit.len() > ROWS_MAX
                     || self.groups.len() == GROUPS_MAX
@@ -296,7 +297,10 @@ fn second_of(trade: &TableTrade) -> u64 {
 }
 
 /// Sorts rows by id and drops exact repeats.
-fn distinct(mut trades: Vec<TableTrade>, source: &str) -> Result<Vec<TableTrade>, CollectError> {
+fn sort_and_deduplicate(
+    mut trades: Vec<TableTrade>,
+    source: &str,
+) -> Result<Vec<TableTrade>, CollectError> {
     if !trades.is_sorted_by_key(|trade| trade.id) {
         trades.sort_by_key(|trade| trade.id);
     }
@@ -304,7 +308,7 @@ fn distinct(mut trades: Vec<TableTrade>, source: &str) -> Result<Vec<TableTrade>
     if let Some(same) = trades.windows(2).find(|pair| pair[0].id == pair[1].id) {
         return Err(CollectError::SameId { source_name: source.to_owned(), id: same[0].id });
     }
-    if trades.chunk_by(|a, b| a.id + 1 == b.id).count() > RUNS_MAX {
+    if trades.chunk_by(|a, b| a.id + 1 == b.id).count() > ID_RUNS_MAX {
         return Err(CollectError::Sparse { source_name: source.to_owned() });
     }
     Ok(trades)
@@ -342,7 +346,7 @@ impl SourceBuffer {
             next = trade.id + 1;
         }
         let edge = if order == RowOrder::OldestFirst { ready.last() } else { ready.first() };
-        self.sent_to = edge.map(second_of).or(self.sent_to);
+        self.last_sent_second = edge.map(second_of).or(self.last_sent_second);
         ready
     }
 }
@@ -382,7 +386,7 @@ mod tests {
         let mut other = of(&[3, 1, 3]);
         other[2].price += 1;
         assert!(matches!(all(None, &other), Err(CollectError::SameId { id: 3, .. })));
-        let sparse: Vec<u64> = (0..2 * RUNS_MAX as u64).map(|id| id * 2).collect();
+        let sparse: Vec<u64> = (0..2 * ID_RUNS_MAX as u64).map(|id| id * 2).collect();
         assert!(matches!(all(None, &of(&sparse)), Err(CollectError::Sparse { .. })));
 
         let (mut runs, mut day) = (IdRuns::default(), batches[0][0].clone());

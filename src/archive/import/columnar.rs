@@ -76,7 +76,7 @@ impl ParquetRows {
         loop {
             let schema = self.file.metadata().file_metadata().schema_descr();
             let columns = self.readers.iter_mut().zip(&self.selected_columns);
-            let block = columns.map(|(reader, leaf)| read(reader, &schema.column(*leaf)));
+            let block = columns.map(|(reader, leaf)| read_column(reader, &schema.column(*leaf)));
             self.block = block.collect::<Result<_, _>>().map_err(parquet_error)?;
             let rows = self.block.first().map_or(0, Vec::len);
             if self.block.iter().any(|column| column.len() != rows) {
@@ -97,7 +97,7 @@ fn parquet_error(error: ParquetError) -> ImportError {
     ImportError::file(format!("it cannot be read as Parquet: {:.200}", error.to_string()))
 }
 
-fn read(
+fn read_column(
     column: &mut ColumnReader,
     descriptor: &ColumnDescriptor,
 ) -> Result<Vec<String>, ParquetError> {

@@ -51,7 +51,7 @@ impl ColumnRole {
     }
 
     /// Returns the known header names of this role, in lower case and without punctuation, best match first.
-    fn names(self) -> impl Iterator<Item = &'static str> {
+    fn header_names(self) -> impl Iterator<Item = &'static str> {
         let names = match self {
             Self::Id => "tradeid aggtradeid aggregatetradeid tid id",
             Self::Date => "date day",
@@ -157,7 +157,7 @@ impl Columns {
         let mut indexes = BTreeMap::new();
         for role in ColumnRole::ALL {
             let column_of = |name| plain.iter().position(|it| it == name);
-            let found: Vec<usize> = role.names().filter_map(column_of).collect();
+            let found: Vec<usize> = role.header_names().filter_map(column_of).collect();
             let shown = |column: &usize| first.get(*column).map_or("", String::as_str);
             let column = match role {
                 // A `type` column may hold the order type instead of the side.
@@ -257,7 +257,7 @@ impl Columns {
 pub(super) fn is_header_row(cells: &[String]) -> bool {
     let known = |cell: &&String| {
         let cell = normalize_name(cell);
-        ColumnRole::ALL.iter().any(|role| role.names().any(|name| name == cell))
+        ColumnRole::ALL.iter().any(|role| role.header_names().any(|name| name == cell))
     };
     cells.iter().filter(known).count() > 1
 }
@@ -291,15 +291,18 @@ fn is_time_of_day(text: &str) -> bool {
 /// Parses a side cell. An empty cell gives [`Taker::Unknown`].
 pub(super) fn parse_taker(cell: &str) -> Option<Taker> {
     let (buy, sell) = (["buy", "b", "buyer"], ["sell", "s", "seller"]);
-    named(cell, [(&buy, Taker::Buy), (&sell, Taker::Sell), (&["", "unknown"], Taker::Unknown)])
+    taker_for_word(
+        cell,
+        [(&buy, Taker::Buy), (&sell, Taker::Sell), (&["", "unknown"], Taker::Unknown)],
+    )
 }
 
 /// Parses a buyer-is-maker flag into the taker's side.
 pub(super) fn parse_buyer_maker(cell: &str) -> Option<Taker> {
-    named(cell, [(&["true", "t", "1"], Taker::Sell), (&["false", "f", "0"], Taker::Buy)])
+    taker_for_word(cell, [(&["true", "t", "1"], Taker::Sell), (&["false", "f", "0"], Taker::Buy)])
 }
 
-fn named<const N: usize>(cell: &str, names: [(&[&str], Taker); N]) -> Option<Taker> {
+fn taker_for_word<const N: usize>(cell: &str, names: [(&[&str], Taker); N]) -> Option<Taker> {
     let cell = cell.trim();
     let mut names = names.into_iter();
     names.find(|(words, _)| words.iter().any(|it| it.eq_ignore_ascii_case(cell))).map(|it| it.1)

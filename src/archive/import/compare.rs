@@ -13,7 +13,7 @@ const SECOND_US: u64 = 1_000_000;
 /// Stored trades up to this far from a batch's times must be offered to [`NearbyTrades`].
 pub const MARGIN_US: u64 = 60 * SECOND_US;
 /// Two stored trades with synthetic ids cover the time between them, unless they are at least this far apart.
-const GAP_US: u64 = 3_600 * SECOND_US;
+const COVERAGE_GAP_US: u64 = 3_600 * SECOND_US;
 /// A venue's times may step back a little between ids that are at most this far apart.
 const JITTER_IDS: u64 = 1_000;
 
@@ -36,7 +36,7 @@ pub struct ImportComparison {
     pub conflict: Option<String>,
 }
 
-enum Verdict {
+enum RowClass {
     New,
     Known,
     Overlapping,
@@ -118,27 +118,27 @@ pub fn compare(
         let last = compared.ids.last().map(|ids| ids.last);
         let verdict = match has_ids {
             true if last == Some(row.id) => {
-                Verdict::Conflicting(format!("id {} is in the batch twice", row.id))
+                RowClass::Conflicting(format!("id {} is in the batch twice", row.id))
             }
             true if (table.is_stored)(row.id) => stored.classify_by_id(&row),
-            _ if is_matched => Verdict::Known,
+            _ if is_matched => RowClass::Known,
             true => stored.classify_unknown_id(&row, &foreign),
             false => stored.classify_by_time(&row, table.live_from_us),
         };
         let counts = &mut compared.counts;
         match verdict {
-            Verdict::Known => counts.known += 1,
-            Verdict::Overlapping => {
+            RowClass::Known => counts.known += 1,
+            RowClass::Overlapping => {
                 let at = WallTime(row.at_us / 1000);
                 counts.overlapping += 1;
                 counts.overlapping_from =
                     Some(counts.overlapping_from.map_or(at, |from| from.min(at)));
             }
-            Verdict::Conflicting(reason) => {
+            RowClass::Conflicting(reason) => {
                 counts.conflicting += 1;
                 compared.conflict.get_or_insert(reason);
             }
-            Verdict::New => {
+            RowClass::New => {
                 if !has_ids {
                     row.id = synthetic_id_at(row.at_us).max(last.map_or(0, |last| last + 1));
                     while taken.contains(&row.id) {
@@ -148,7 +148,7 @@ pub fn compare(
                 let continues = |ids: &&mut IdSpan| match has_ids {
                     true => ids.last + 1 == row.id,
                     false => {
-                        row.id - ids.last < synthetic_id_at(GAP_US) - synthetic_id_at(0)
+                        row.id - ids.last < synthetic_id_at(COVERAGE_GAP_US) - synthetic_id_at(0)
                             && taken.range(ids.last..row.id).next().is_none()
                     }
                 };
@@ -190,7 +190,7 @@ impl StoredTrades {
         found.map(|at| candidates.swap_remove(at)).is_some()
     }
 
-    fn classify_by_id(&self, row: &TableTrade) -> Verdict {
+    fn classify_by_id(&self, row: &TableTrade) -> RowClass {
         let found = self.with_venue_ids.binary_search_by_key(&row.id, |it| it.id);
         let is_equal = found.map(|at| &self.with_venue_ids[at]).is_ok_and(|it| {
             (it.price, it.quantity) == (row.price, row.quantity)
@@ -198,22 +198,23 @@ impl StoredTrades {
                 && it.at_us.abs_diff(row.at_us) < SECOND_US
         });
         match is_equal {
-            true => Verdict::Known,
-            false => Verdict::Conflicting(format!(
+            true => RowClass::Known,
+            false => RowClass::Conflicting(format!(
                 "id {} differs from the trade with that id in the table",
                 row.id
             )),
         }
     }
 
-    fn classify_unknown_id(&self, row: &TableTrade, foreign: &[&TableTrade]) -> Verdict {
+    fn classify_unknown_id(&self, row: &TableTrade, foreign: &[&TableTrade]) -> RowClass {
         let place = self.with_synthetic_ids.partition_point(|it| it.at_us < row.at_us);
         let before = place.checked_sub(1).map(|at| self.with_synthetic_ids[at].at_us);
         let after = self.with_synthetic_ids.get(place).map(|it| it.at_us);
-        let is_between = before.zip(after).is_some_and(|(before, after)| after - before < GAP_US);
+        let is_between =
+            before.zip(after).is_some_and(|(before, after)| after - before < COVERAGE_GAP_US);
         if is_between || [before, after].into_iter().flatten().any(|at| same_second(at, row.at_us))
         {
-            return Verdict::Overlapping;
+            return RowClass::Overlapping;
         }
         let place = foreign.partition_point(|it| it.id < row.id);
         let is_reversed = |lower: &TableTrade, higher: &TableTrade| {
@@ -223,15 +224,15 @@ impl StoredTrades {
         };
         let below = place.checked_sub(1).map(|at| foreign[at]).filter(|it| is_reversed(it, row));
         match below.or(foreign.get(place).copied().filter(|it| is_reversed(row, it))) {
-            Some(other) => Verdict::Conflicting(format!(
+            Some(other) => RowClass::Conflicting(format!(
                 "id {} is out of order with id {} in the table, as when fills and aggregated trades are mixed",
                 row.id, other.id
             )),
-            None => Verdict::New,
+            None => RowClass::New,
         }
     }
 
-    fn classify_by_time(&self, row: &TableTrade, live_from_us: Option<u64>) -> Verdict {
+    fn classify_by_time(&self, row: &TableTrade, live_from_us: Option<u64>) -> RowClass {
         let place = self.venue_ids_by_time.partition_point(|(at, _)| *at < row.at_us);
         let before = place.checked_sub(1).map(|at| self.venue_ids_by_time[at]);
         let after = self.venue_ids_by_time.get(place).copied();
@@ -239,17 +240,17 @@ impl StoredTrades {
             || [before, after].into_iter().flatten().any(|(at, _)| same_second(at, row.at_us))
             || live_from_us.is_some_and(|from| row.at_us / SECOND_US >= from / SECOND_US)
         {
-            return Verdict::Overlapping;
+            return RowClass::Overlapping;
         }
         let instant = row.at_us / self.step_us;
         let mut same_time =
             self.unmatched.range((instant, i128::MIN, 0)..(instant + 1, i128::MIN, 0));
         match same_time.any(|(_, others)| !others.is_empty()) {
-            true => Verdict::Conflicting(format!(
+            true => RowClass::Conflicting(format!(
                 "the row of {} differs from the trade of that time in the table",
                 WallTime(row.at_us / 1000)
             )),
-            false => Verdict::New,
+            false => RowClass::New,
         }
     }
 }

@@ -71,19 +71,14 @@ enum Table<'a> {
 
 impl<'a> ImportReader<'a> {
     /// Detects the format of the file called `name`, and prepares to read its rows.
-    pub fn open(
-        body: Body<'a>,
-        name: &str,
-        specified: &ImportOptions,
-    ) -> Result<Self, ImportError> {
+    pub fn open(body: Body<'a>, name: &str, options: &ImportOptions) -> Result<Self, ImportError> {
         let (table, names, separator, sample) = match body {
             Body::Text(from) => {
                 let (mut from, mut first) =
                     (text::utf8(from).map_err(files::read_error)?, Vec::new());
                 let sampled = from.by_ref().take(SAMPLE_BYTES as u64).read_to_end(&mut first);
                 sampled.map_err(files::read_error)?;
-                let found =
-                    Dialect::detect(&first, first.len() < SAMPLE_BYTES, specified.separator)?;
+                let found = Dialect::detect(&first, first.len() < SAMPLE_BYTES, options.separator)?;
                 let reader = dialect::reader(found.separator, &first);
                 let from: Box<dyn Read> = Box::new(Cursor::new(first).chain(from));
                 let mut records = Box::new(Records::new(&reader, found.separator, from));
@@ -102,10 +97,10 @@ impl<'a> ImportReader<'a> {
         };
         let first = sample.first().map_or(&[][..], Vec::as_slice);
         let mut columns = match &names {
-            Some(names) => Columns::from_header(names, first, specified.columns.as_ref())?,
-            None => Columns::from_first_row(first, specified.columns.as_ref())?,
+            Some(names) => Columns::from_header(names, first, options.columns.as_ref())?,
+            None => Columns::from_first_row(first, options.columns.as_ref())?,
         };
-        if specified.without_ids {
+        if options.without_ids {
             columns.indexes.remove(&ColumnRole::Id);
         }
         let of = |role: ColumnRole| {
@@ -113,7 +108,7 @@ impl<'a> ImportReader<'a> {
             sample.iter().filter_map(move |row| row.get(column?).map(String::as_str))
         };
         let numbers = || of(ColumnRole::Price).chain(of(ColumnRole::Quantity));
-        let decimal = match specified.decimal {
+        let decimal = match options.decimal {
             Some(sign) => sign,
             None => DecimalSign::detect(numbers(), separator).map_err(|example| {
                 let cell = quoted(example);
@@ -122,7 +117,7 @@ impl<'a> ImportReader<'a> {
                 ImportError::file(reason).hint("specify --decimal point or --decimal comma")
             })?,
         };
-        let mut times = TimeParser::of(specified);
+        let mut times = TimeParser::new(options);
         times.detect_day_order(of(match columns.indexes.contains_key(&ColumnRole::Date) {
             true => ColumnRole::Date,
             false => ColumnRole::Time,
@@ -138,10 +133,10 @@ impl<'a> ImportReader<'a> {
             separator,
             decimal,
             times,
-            side: specified.side,
+            side: options.side,
             has_signed_quantities,
-            venue: specified.venue.clone(),
-            symbol: specified.symbol.clone(),
+            venue: options.venue.clone(),
+            symbol: options.symbol.clone(),
             last_source: None,
             file_name: name.rsplit(['/', '\\']).next().unwrap_or(name).to_owned(),
             derivative: None,
@@ -187,7 +182,7 @@ impl<'a> ImportReader<'a> {
     }
 
     /// Reads the cells of the next row and returns its line number, or `None` at the end.
-    fn read(&mut self) -> Result<Option<u64>, ImportError> {
+    fn read_cells(&mut self) -> Result<Option<u64>, ImportError> {
         let set = |to: &mut String, cell: &str| cell.trim().clone_into(to);
         match &mut self.table {
             Table::Parquet { table, row } => {
@@ -228,10 +223,10 @@ impl<'a> ImportReader<'a> {
         }
     }
 
-    fn trade(&mut self) -> Result<TableTrade, ImportError> {
+    fn parse_trade(&mut self) -> Result<TableTrade, ImportError> {
         let (venue, symbol) = self.source()?;
         let cell = |role: ColumnRole| self.cells[role as usize].as_deref().unwrap_or("");
-        let wrong = |role: ColumnRole, reason: &dyn std::fmt::Display| {
+        let invalid_cell = |role: ColumnRole, reason: &dyn std::fmt::Display| {
             ImportError::file(format!("{} {} {reason}", role.as_str(), quoted(cell(role))))
         };
         let both;
@@ -243,31 +238,31 @@ impl<'a> ImportReader<'a> {
             None => cell(ColumnRole::Time),
         };
         let at_us = self.times.read(time).map_err(|reason: TimeError| {
-            let refused = wrong(ColumnRole::Time, &reason);
-            reason.hint().into_iter().fold(refused, ImportError::hint)
+            let error = invalid_cell(ColumnRole::Time, &reason);
+            reason.hint().into_iter().fold(error, ImportError::hint)
         })?;
         let number = |role: ColumnRole| {
             let number = ExactDecimal::read_amount(cell(role), self.decimal)
-                .map_err(|reason| wrong(role, &reason))?;
-            number.to_table_units().ok_or_else(|| wrong(role, &"is too large"))
+                .map_err(|reason| invalid_cell(role, &reason))?;
+            number.to_table_units().ok_or_else(|| invalid_cell(role, &"is too large"))
         };
         let (price, quantity) = (number(ColumnRole::Price)?, number(ColumnRole::Quantity)?);
         if price <= 0 {
-            return Err(wrong(ColumnRole::Price, &"is not a valid price"));
+            return Err(invalid_cell(ColumnRole::Price, &"is not a valid price"));
         }
         if quantity < 0 && !self.has_signed_quantities {
-            return Err(wrong(ColumnRole::Quantity, &"is negative"));
+            return Err(invalid_cell(ColumnRole::Quantity, &"is negative"));
         }
         let taker = if self.has(ColumnRole::BuyerMaker) {
             let parsed_side = parse_buyer_maker(cell(ColumnRole::BuyerMaker));
             parsed_side
-                .ok_or_else(|| wrong(ColumnRole::BuyerMaker, &"is neither true nor false"))?
+                .ok_or_else(|| invalid_cell(ColumnRole::BuyerMaker, &"is neither true nor false"))?
         } else if self.has_signed_quantities {
             if quantity < 0 { Taker::Sell } else { Taker::Buy }
         } else {
             let parsed_side = parse_taker(cell(ColumnRole::Side));
-            let parsed_side =
-                parsed_side.ok_or_else(|| wrong(ColumnRole::Side, &"is neither buy nor sell"))?;
+            let parsed_side = parsed_side
+                .ok_or_else(|| invalid_cell(ColumnRole::Side, &"is neither buy nor sell"))?;
             match (parsed_side, self.side) {
                 (Taker::Buy, Some(SidePerspective::Maker)) => Taker::Sell,
                 (Taker::Sell, Some(SidePerspective::Maker)) => Taker::Buy,
@@ -282,7 +277,7 @@ impl<'a> ImportReader<'a> {
                     id.and_then(ExactDecimal::as_integer).and_then(|id| u64::try_from(id).ok());
                 id.filter(|id| !batch::is_synthetic_id(*id)).ok_or_else(|| {
                     let hint = "if the trades have no ids, pass --without-ids";
-                    wrong(ColumnRole::Id, &"is not a trade id").hint(hint)
+                    invalid_cell(ColumnRole::Id, &"is not a trade id").hint(hint)
                 })?
             }
         };
@@ -301,7 +296,7 @@ impl<'a> ImportReader<'a> {
         }
         let of = [venue.to_owned(), symbol.to_owned()];
         let venue = match (&self.venue, venue) {
-            (Some(specified), "") => specified.clone(),
+            (Some(options), "") => options.clone(),
             (None, "") => {
                 let reason = "nothing says which venue's trades these are";
                 return Err(ImportError::file(reason).hint("specify it: --source kraken:BTC/USD"));
@@ -309,16 +304,16 @@ impl<'a> ImportReader<'a> {
             (None, name) => name.parse::<VenueName>().map_err(|reason| {
                 ImportError::file(reason.0).hint("specify it for all rows: --source binance.com")
             })?,
-            (Some(specified), name) => match name.parse::<VenueName>() {
+            (Some(options), name) => match name.parse::<VenueName>() {
                 Ok(other)
-                    if other != *specified
-                        && !(instrument::is_derivative_venue(specified)
-                            && specified.as_str().starts_with(other.as_str())) =>
+                    if other != *options
+                        && !(instrument::is_derivative_venue(options)
+                            && options.as_str().starts_with(other.as_str())) =>
                 {
-                    let reason = format!("its venue is {other}, not {specified}");
+                    let reason = format!("its venue is {other}, not {options}");
                     return Err(ImportError::file(reason));
                 }
-                _ => specified.clone(),
+                _ => options.clone(),
             },
         };
         let symbol = match (symbol, self.symbol.as_ref()) {
@@ -362,10 +357,10 @@ impl Iterator for ImportReader<'_> {
         if self.has_ended {
             return None;
         }
-        match self.read() {
+        match self.read_cells() {
             Ok(None) => None,
             Ok(Some(line)) => {
-                let trade = self.trade();
+                let trade = self.parse_trade();
                 let place =
                     |reason: ImportError| if self.has_ended { reason } else { reason.at(line) };
                 Some(trade.map(|trade| ImportRow { line, trade }).map_err(place))

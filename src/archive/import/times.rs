@@ -13,7 +13,7 @@ use jiff::tz::{Offset, TimeZone};
 use std::str::FromStr;
 
 /// The earliest accepted time: the start of 2009, before which there was no cryptocurrency trading.
-const FIRST_US: u64 = 1_230_768_000_000_000;
+const EARLIEST_US: u64 = 1_230_768_000_000_000;
 /// The end of the accepted times, in 2112. Later times do not fit a synthetic id (`batch::synthetic_id_at`).
 const END_US: u64 = 1 << 52;
 
@@ -157,12 +157,12 @@ pub(super) struct TimeParser {
     pub last_unit: Option<TimestampUnit>,
     latest_us: Option<u64>,
     /// The previous row's date with its midnight, and its zone. Most rows repeat them.
-    midnight: Option<((u16, u16, u16), u64)>,
-    offset: Option<(String, Zone)>,
+    last_midnight: Option<((u16, u16, u16), u64)>,
+    last_zone: Option<(String, Zone)>,
 }
 
 impl TimeParser {
-    pub fn of(given: &ImportOptions) -> Self {
+    pub fn new(given: &ImportOptions) -> Self {
         let ImportOptions { unit, days, latest_us, .. } = *given;
         Self { unit, zone: given.zone.clone(), days, latest_us, ..Self::default() }
     }
@@ -192,7 +192,7 @@ impl TimeParser {
             Err(NumberError::Lossy) => return Err(TimeError::Lossy),
             Err(NumberError::Malformed) => self.parse_date_time(text)?,
         };
-        match (FIRST_US..END_US).contains(&at) {
+        match (EARLIEST_US..END_US).contains(&at) {
             true if self.latest_us.is_some_and(|latest| at > latest) => Err(TimeError::Future),
             true => Ok(at),
             false => Err(TimeError::OutOfRange),
@@ -259,32 +259,32 @@ impl TimeParser {
         let fraction: u64 = format!("{fraction:0<6}")[..6].parse().unwrap_or(0);
         let local = midnight + ((hour * 60 + minute) * 60 + second) * 1_000_000 + fraction;
         self.last_unit = None;
-        self.offset(zone.trim())?.to_utc(local)
+        self.zone_for(zone.trim())?.to_utc(local)
     }
 
     fn midnight(&mut self, day: (u16, u16, u16)) -> Result<u64, TimeError> {
-        if let Some((_, midnight)) = self.midnight.filter(|(known, _)| *known == day) {
+        if let Some((_, midnight)) = self.last_midnight.filter(|(known, _)| *known == day) {
             return Ok(midnight);
         }
         let (year, month, day_of_month) = day;
         let text = format!("{year:04}-{month:02}-{day_of_month:02}T00:00:00Z");
         let midnight = WallTime::parse(&text).map_err(|_| TimeError::Malformed)?.0 * 1000;
-        self.midnight = Some((day, midnight));
+        self.last_midnight = Some((day, midnight));
         Ok(midnight)
     }
 
     /// Returns the zone that `text` names, or the zone of `--zone` if `text` is empty.
-    fn offset(&mut self, text: &str) -> Result<Zone, TimeError> {
+    fn zone_for(&mut self, text: &str) -> Result<Zone, TimeError> {
         if text.is_empty() {
             return self.zone.clone().ok_or(TimeError::NoZone);
         }
-        match &self.offset {
+        match &self.last_zone {
             Some((known, zone)) if known == text => Ok(zone.clone()),
             _ => {
                 // Some programs write `+0000 UTC`.
                 let first = text.split(' ').next().unwrap_or(text);
                 let zone: Zone = first.parse().map_err(|_| TimeError::Malformed)?;
-                self.offset = Some((text.to_owned(), zone.clone()));
+                self.last_zone = Some((text.to_owned(), zone.clone()));
                 Ok(zone)
             }
         }

@@ -1,8 +1,8 @@
 //! Routes for this region's live trades and quotes, whichever region received them from the venue.
 
 use super::{
-    ApiCall, ApiResult, DEFAULT_ROW_LIMIT, ErrorResponse, Params, ROWS_MAX, WorkerApi, problem,
-    source,
+    ApiCall, ApiResult, DEFAULT_ROW_LIMIT, ErrorResponse, Params, ROWS_MAX, WorkerApi,
+    parse_source, problem,
 };
 use crate::ingest::decimal::render;
 use crate::ingest::model::{IdRange, Level, Source, Symbol};
@@ -34,7 +34,7 @@ pub(super) async fn trades(
     ApiCall { api, peer }: ApiCall,
     Params(q): Params<TradesQuery>,
 ) -> ApiResult<Json<HotStream>> {
-    let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
+    let source = api.hot.resolve(parse_source(q.venue.as_deref(), &q.symbol)?);
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
     let mut view = readable_stream(&api, &peer, source, limit)?;
     if let Some(after) = q.after {
@@ -91,7 +91,7 @@ fn describe_stream(api: &WorkerApi, view: StreamView) -> HotStream {
         trades: view.count as u64,
         missing: spans(&view.missing),
         lost: spans(&view.lost),
-        rows: view.trades.into_iter().map(row).collect(),
+        rows: view.trades.into_iter().map(trade_row).collect(),
     }
 }
 
@@ -99,7 +99,7 @@ fn spans(ranges: &[IdRange]) -> Vec<IdSpan> {
     ranges.iter().map(|ids| IdSpan { first: ids.first, last: ids.last }).collect()
 }
 
-pub(super) fn row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {
+pub(super) fn trade_row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {
     hot::to_api(&trade, &via)
 }
 
@@ -124,7 +124,7 @@ pub(super) async fn pairs(
     let wanted = |symbol: &&Symbol| {
         q.quote.as_deref().is_none_or(|quote| symbol.quote().eq_ignore_ascii_case(quote))
     };
-    let known = sources(&api, &peer);
+    let known = readable_sources(&api, &peer);
     let listed = api.hot.pairs().await.into_iter().map(|(venue, listed)| {
         let why = listed.as_ref().err().map(ToString::to_string);
         let listed = listed.unwrap_or_default();
@@ -175,8 +175,8 @@ pub(super) async fn quotes(
 ) -> ApiResult<Json<Vec<HotQuote>>> {
     let sources: Vec<Source> = match q.symbol {
         Some(symbol) => {
-            let asked = source(q.venue.as_deref(), &symbol)?;
-            let mut sources = sources(&api, &peer);
+            let asked = parse_source(q.venue.as_deref(), &symbol)?;
+            let mut sources = readable_sources(&api, &peer);
             sources.retain(|source| {
                 let venue = q.venue.is_none() || source.venue == asked.venue;
                 let there = Source { venue: source.venue, symbol: asked.symbol.clone() };
@@ -187,13 +187,13 @@ pub(super) async fn quotes(
             }
             sources
         }
-        None => sources(&api, &peer),
+        None => readable_sources(&api, &peer),
     };
     let quotes = api.hot.ranked_quotes(sources).into_iter();
     Ok(Json(quotes.map(|(source, offer)| describe_quote(&api, &source, offer)).collect()))
 }
 
-fn sources(api: &WorkerApi, peer: &Peer) -> Vec<Source> {
+fn readable_sources(api: &WorkerApi, peer: &Peer) -> Vec<Source> {
     readable_streams(api, peer).into_iter().map(|view| view.source).collect()
 }
 

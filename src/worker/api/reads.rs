@@ -14,7 +14,7 @@ use crate::query::QueryError;
 use crate::query::candles::selects;
 use crate::query::history::TableSnapshot;
 use crate::query::limit::{CandleChunks, RowLimit};
-use crate::query::reads::{Chunks, Scopes};
+use crate::query::reads::{Chunks, ReadableScopes};
 use crate::tiers::cold::TRADES;
 use axum::body::Body;
 use axum::http::header;
@@ -117,16 +117,23 @@ pub(super) async fn trades(
 
 impl WorkerApi {
     /// Returns the scopes of a group that the peer may read; only the cold scope unless `wants_warm` is set.
-    fn scopes(&self, peer: &Peer, group: Option<&str>, wants_warm: bool) -> ApiResult<Scopes> {
+    fn scopes(
+        &self,
+        peer: &Peer,
+        group: Option<&str>,
+        wants_warm: bool,
+    ) -> ApiResult<ReadableScopes> {
         let of = |tier| {
             let scope = ScopeId::new(tier, group.unwrap_or("global")).to_string();
             self.scope_for_rows(peer, Some(&scope), None).cloned()
         };
         match (wants_warm.then(|| of(Tier::Warm)), of(Tier::Cold)) {
             (Some(Ok(warm)), cold) => {
-                Ok(Scopes { main: warm.clone(), warm: Some(warm), cold: cold.ok() })
+                Ok(ReadableScopes { main: warm.clone(), warm: Some(warm), cold: cold.ok() })
             }
-            (_, Ok(cold)) => Ok(Scopes { main: cold.clone(), warm: None, cold: Some(cold) }),
+            (_, Ok(cold)) => {
+                Ok(ReadableScopes { main: cold.clone(), warm: None, cold: Some(cold) })
+            }
             (Some(Err(refusal)), _) | (None, Err(refusal)) => Err(refusal),
         }
     }

@@ -3,8 +3,8 @@
 //! A stream never skips trades silently. If the client's last trade is no longer in memory, the stream replays from the
 //! event log in id order, and sends a `gap` event for ids that it cannot replay.
 
-use super::hot::{TradesQuery, quote, readable_stream, row};
-use super::{ApiCall, ApiResult, Params, WorkerApi, source};
+use super::hot::{TradesQuery, quote, readable_stream, trade_row};
+use super::{ApiCall, ApiResult, Params, WorkerApi, parse_source};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
 use crate::tiers::hot::{HotChanges, ReceivedTrade};
@@ -39,8 +39,12 @@ pub(super) async fn stream(
     headers: HeaderMap,
     Params(q): Params<TradesQuery>,
 ) -> ApiResult<Response> {
-    let view =
-        readable_stream(&api, &peer, api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?), 0)?;
+    let view = readable_stream(
+        &api,
+        &peer,
+        api.hot.resolve(parse_source(q.venue.as_deref(), &q.symbol)?),
+        0,
+    )?;
     // A reconnecting browser sends the id of the last event that it received.
     let after =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
@@ -113,6 +117,6 @@ impl Subscription {
     fn trade(&mut self, received: ReceivedTrade) -> Event {
         self.last = self.last.max(Some(received.trade.id));
         let event = Event::default().event("trade").id(received.trade.id.to_string());
-        event.json_data(row(received)).unwrap_or_default()
+        event.json_data(trade_row(received)).unwrap_or_default()
     }
 }

@@ -1,8 +1,8 @@
 //! Routes for this region's warm candles, their digest and their cache statistics.
 
 use super::{
-    ApiCall, ApiResult, DEFAULT_ROW_LIMIT, ErrorResponse, Params, ROWS_MAX, ScopeData, ScopeQuery,
-    WAIT_MAX, problem, source, with_headers,
+    ApiCall, ApiResult, DEFAULT_ROW_LIMIT, ErrorResponse, POSITION_WAIT_MAX, Params, ROWS_MAX,
+    ScopeData, ScopeQuery, parse_source, problem, with_headers,
 };
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
@@ -46,7 +46,7 @@ pub(super) async fn candles(
 ) -> ApiResult<Response> {
     let handle = api.scope_for_rows(&peer, q.scope.as_deref(), q.group.as_deref())?;
     let candles = handle.candles()?;
-    let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
+    let source = api.hot.resolve(parse_source(q.venue.as_deref(), &q.symbol)?);
     let at = |text: &Option<String>, default: u64| match text {
         None => Ok(default),
         Some(text) => text
@@ -57,7 +57,7 @@ pub(super) async fn candles(
     };
     let (from, to) = (at(&q.from, 0)?, at(&q.to, i64::MAX.cast_unsigned())?);
     if let Some(min) = q.min_position {
-        let wait = Duration::from_millis(q.wait_ms.unwrap_or(0)).min(WAIT_MAX);
+        let wait = Duration::from_millis(q.wait_ms.unwrap_or(0)).min(POSITION_WAIT_MAX);
         wait_for_position(&handle.sink, min, wait).await?;
     }
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);

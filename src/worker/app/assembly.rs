@@ -108,9 +108,9 @@ impl Worker {
         let session = restore_session(platform);
         let overrides = settings.peers.iter().map(|(name, at)| (name.clone(), at.data.clone()));
         let regions = Regions::new(peers, Arc::clone(clock), overrides.collect(), locate);
-        let homes =
+        let residencies =
             settings.scopes.iter().filter_map(|(id, it)| Some((id.clone(), it.residency.clone()?)));
-        let access = Access::new(Arc::clone(&session), region.clone(), homes.collect());
+        let access = Access::new(Arc::clone(&session), region.clone(), residencies.collect());
 
         let (events, received) = mpsc::channel(EVENTS_MAX);
         let mut feeds = Vec::new();
@@ -399,8 +399,8 @@ fn venue_jobs(
                 upgrade().await;
             }
         };
-        let briefed = tokio::time::timeout(PEER_FACTS_TIMEOUT, coverage.wait_for_peer_facts());
-        if is_new && stop.run_until_cancelled(briefed).await.is_none() {
+        let peer_facts = tokio::time::timeout(PEER_FACTS_TIMEOUT, coverage.wait_for_peer_facts());
+        if is_new && stop.run_until_cancelled(peer_facts).await.is_none() {
             return;
         }
         if !waits || stop.run_until_cancelled(upgraded).await.is_some() {

@@ -14,38 +14,38 @@ use std::time::Duration;
 
 /// Registers a callback that updates the worker's metrics on each scrape.
 pub fn export(worker: &WorkerState) {
-    let known = worker.clone();
+    let state = worker.clone();
     worker.metrics.on_render(move |page| {
-        let own = known.region.as_str();
+        let own = state.region.as_str();
         // The source label changes with the primary, so remove the series of earlier primaries.
         page.replication_lag_seconds.clear();
-        let (mut lags, mut lacks) = (BTreeMap::new(), BTreeMap::new());
+        let (mut lags, mut missing_ratios) = (BTreeMap::new(), BTreeMap::new());
         let mut ages: BTreeMap<(&str, String), Millis> = BTreeMap::new();
-        let mut lacking = |tier: Tier, missing: u64, all: u64| {
-            let part = ratio(missing, all).max(lacks.get(&tier).copied().unwrap_or(0.0));
-            lacks.insert(tier, part);
+        let mut record_missing = |tier: Tier, missing: u64, all: u64| {
+            let part = ratio(missing, all).max(missing_ratios.get(&tier).copied().unwrap_or(0.0));
+            missing_ratios.insert(tier, part);
         };
-        for (scope, handle) in known.handles.iter() {
+        for (scope, handle) in state.handles.iter() {
             let (tier, group) = (scope.tier.as_str(), scope.group.as_str());
-            let (facts, view) = (known.provenance(handle), handle.sink.view());
+            let (provenance, view) = (state.provenance(handle), handle.sink.view());
             if scope.tier != Tier::Hot {
-                let worst = ages.entry((tier, known.primary_region(scope))).or_default();
-                *worst = facts.staleness.max(*worst);
+                let worst = ages.entry((tier, state.primary_region(scope))).or_default();
+                *worst = provenance.staleness.max(*worst);
             }
             page.fenced_writes_total.record([tier, own], view.rejected_writes);
             let misdated = handle.status.borrow().misdated_rows;
             page.quarantine_total.record([tier, own, "timestamp_skew"], misdated);
             #[expect(clippy::cast_precision_loss, reason = "an epoch is a small number")]
-            page.authority_epoch.set([tier, group], facts.token.epoch as f64);
-            match known.session.holds(scope) {
+            page.authority_epoch.set([tier, group], provenance.token.epoch as f64);
+            match state.session.holds(scope) {
                 Some(held) => {
-                    let left = held.deadline.saturating_sub(known.platform.clock.boot().0);
+                    let left = held.deadline.saturating_sub(state.platform.clock.boot().0);
                     let left = Duration::from_nanos(left).as_secs_f64();
                     page.lease_remaining_seconds.set([tier, group], left);
                 }
                 None => page.lease_remaining_seconds.remove([tier, group]),
             }
-            handle.refresh_checks(&known.session, known.platform.clock.boot());
+            handle.refresh_checks(&state.session, state.platform.clock.boot());
             handle.results.refresh();
             for part in StoredPart::OF_SCOPE {
                 let repairs = handle.sink.findings().repairs(part);
@@ -59,7 +59,7 @@ pub fn export(worker: &WorkerState) {
                 }
                 ScopeData::Tables(replica) => {
                     for table in replica.inventory().values() {
-                        lacking(scope.tier, table.missing.max(table.damaged), table.files);
+                        record_missing(scope.tier, table.missing.max(table.damaged), table.files);
                     }
                     let totals = replica.damage.totals();
                     page.history_files_total.record([group, own, "damaged"], totals.damaged);
@@ -71,29 +71,29 @@ pub fn export(worker: &WorkerState) {
         for ((tier, source), age) in ages {
             page.replication_lag_seconds.set([tier, own, &source], seconds(age));
         }
-        export_feeds(&known, page);
-        export_event_log(&known, page);
-        export_service_levels(&known, page);
-        for view in known.hot.streams() {
+        export_feeds(&state, page);
+        export_event_log(&state, page);
+        export_service_levels(&state, page);
+        for view in state.hot.streams() {
             let venue = view.source.venue.as_str();
-            let lag = known.hot.lag(&view.source);
+            let lag = state.hot.lag(&view.source);
             let longest = lags.entry(venue).or_insert(lag);
             *longest = lag.max(*longest);
             let (missing, all) = missing_trades(&view);
-            lacking(Tier::Hot, missing, all);
+            record_missing(Tier::Hot, missing, all);
         }
         for (venue, lag) in lags {
             page.replication_lag_seconds.set([Tier::Hot.as_str(), own, venue], lag.as_secs_f64());
         }
-        for (tier, part) in lacks {
+        for (tier, part) in missing_ratios {
             page.missing_ratio.set([tier.as_str(), own], part);
         }
-        let traffic = known.hot.traffic();
+        let traffic = state.hot.traffic();
         page.event_bytes_total.record([own], traffic.stored);
         for (to, bytes) in traffic.sent {
             page.hot_sent_bytes_total.record([own, to.as_str()], bytes);
         }
-        let renewals = known.session.renewals();
+        let renewals = state.session.renewals();
         for (outcome, count) in [
             ("answered", &renewals.answered),
             ("retried", &renewals.retried),
@@ -101,7 +101,7 @@ pub fn export(worker: &WorkerState) {
         ] {
             page.renewals_total.record([outcome], count.load(Ordering::Relaxed));
         }
-        let cut_off = if known.session.is_cut_off() { 1.0 } else { 0.0 };
+        let cut_off = if state.session.is_cut_off() { 1.0 } else { 0.0 };
         page.partition_mode.set([own], cut_off);
     });
 }

@@ -50,8 +50,8 @@ const SYNC_EVERY_BUCKET: Duration = Duration::from_secs(60 * 60);
 /// Default scrub interval. A scrub uses at most 0.5% of a core, so scrubbing a large store takes longer.
 const SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
 const SCRUB_EVERY_BUCKET: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// A shorter batch interval would only flood the disk with syncs.
-const SEAL_EVERY_MIN: Duration = Duration::from_millis(50);
+/// A shorter interval between batches, commits or scans would only flood the disk with syncs.
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const COPY_RATE_MIN: u64 = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,7 +200,7 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let declared_maps = read_symbol_maps(&r.map("venues"));
     let all_venues = venues(r);
     let interval = |of: &Reader, key: &str, example: &str, max: Duration, problem: &'static str| {
-        let fits = move |every: &Duration| (SEAL_EVERY_MIN..=max).contains(every);
+        let fits = move |every: &Duration| (INTERVAL_MIN..=max).contains(every);
         let field = of.duration(key).example(example);
         field.check(move |every| (!fits(every)).then(|| problem.to_owned())).optional()
     };

@@ -57,18 +57,18 @@ pub struct TradeChunks {
 }
 
 impl TableSnapshot {
-    /// Opens the latest table versions up to record `settled`, or the last ones before `at` if it is given.
+    /// Opens the latest table versions up to record `replicated_seq`, or the last ones before `at` if it is given.
     pub fn open(
         copier: Arc<Copier>,
         cache: Arc<FileCache>,
-        settled: u64,
+        replicated_seq: u64,
         at: Option<WallTime>,
     ) -> Result<Self, QueryError> {
         copier.ensure_allowed().map_err(FileError::from)?;
         copier.versions.run_query_blocking(|store| {
             let mut versions = BTreeMap::new();
             for table in [TRADES, CANDLES, INTERVALS] {
-                let Some(mut last) = store.last_up_to_seq(table, settled)? else { continue };
+                let Some(mut last) = store.last_up_to_seq(table, replicated_seq)? else { continue };
                 if let Some(at) = at {
                     let since = store.retained_range(&last, last.version.at)?.since;
                     if at < since {
@@ -81,27 +81,30 @@ impl TableSnapshot {
                 }
                 versions.insert(table, (last.version.number, last.version.at));
             }
-            // Only a read of the latest data needs exact ids, so a read as of an earlier time skips unsettled versions.
-            let unsettled = |store: &VersionStore, table| {
+            // Only a read of the latest data needs exact ids, so a read as of an earlier time skips unreplicated versions.
+            let unreplicated = |store: &VersionStore, table| {
                 let next = versions.get(table).map_or(0, |(number, _)| number + 1);
                 store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
             };
-            let ids_of = |table, unsettled: &[VersionEntry]| {
+            let ids_of = |table, unreplicated: &[VersionEntry]| {
                 let mut ids = store.ids(table)?;
-                for unsettled in unsettled {
-                    unsettled.ids().for_each(|(source, new)| {
+                for unreplicated in unreplicated {
+                    unreplicated.ids().for_each(|(source, new)| {
                         _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
                     });
                 }
                 Ok::<_, QueryError>(ids)
             };
-            let unsettled_trades = unsettled(store, TRADES)?;
-            let ids = ids_of(TRADES, &unsettled_trades)?;
-            let mut warm_records = ids_of(CANDLES, &unsettled(store, CANDLES)?)?;
+            let unreplicated_trades = unreplicated(store, TRADES)?;
+            let ids = ids_of(TRADES, &unreplicated_trades)?;
+            let mut warm_records = ids_of(CANDLES, &unreplicated(store, CANDLES)?)?;
             warm_records.retain(|name, _| name.parse::<Token>().is_ok());
-            let stale_minutes = Arc::new(store.stale_before(&unsettled_trades)?);
-            let proofs =
-                if at.is_none() { Proofs::stored(&*store, settled)? } else { Proofs::default() };
+            let stale_minutes = Arc::new(store.stale_before(&unreplicated_trades)?);
+            let proofs = if at.is_none() {
+                Proofs::stored(&*store, replicated_seq)?
+            } else {
+                Proofs::default()
+            };
             let (imported_minutes, first_us) =
                 (Arc::new(store.ids(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
             Ok(Self {

@@ -41,7 +41,7 @@ impl Default for ReadPool {
 
 /// The warm and cold scopes of a group that the caller may read here. At least one is present.
 #[derive(Clone)]
-pub struct Scopes {
+pub struct ReadableScopes {
     pub warm: Option<ScopeHandle>,
     pub cold: Option<ScopeHandle>,
     /// The warm scope if present, otherwise the cold scope.
@@ -51,20 +51,20 @@ pub struct Scopes {
 impl WorkerState {
     pub(crate) async fn history(
         &self,
-        scopes: &Scopes,
+        scopes: &ReadableScopes,
         at: Option<WallTime>,
     ) -> Result<Option<TableSnapshot>, QueryError> {
         let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) = &scopes.cold else {
             return Ok(None);
         };
         let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.read_pool.files));
-        let settled = last_replicated_seq(sink, &self.session);
-        self.offload(move || TableSnapshot::open(copier, cache, settled, at)).await.map(Some)
+        let replicated_seq = last_replicated_seq(sink, &self.session);
+        self.offload(move || TableSnapshot::open(copier, cache, replicated_seq, at)).await.map(Some)
     }
 
     pub(crate) async fn candle_reader(
         &self,
-        scopes: &Scopes,
+        scopes: &ReadableScopes,
         selection: &Selection,
         at: Option<WallTime>,
     ) -> Result<(CandleReader, Option<TableSnapshot>), QueryError> {
@@ -81,7 +81,7 @@ impl WorkerState {
 
     pub(crate) fn followed_sources<'a>(
         &'a self,
-        scopes: &'a Scopes,
+        scopes: &'a ReadableScopes,
     ) -> impl Iterator<Item = &'a Source> {
         self.hot.sources().iter().filter(|it| self.hot.is_part_of(it, scopes.main.sink.scope()))
     }
@@ -89,7 +89,7 @@ impl WorkerState {
     /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
     pub(crate) fn summary_of_trades(
         &self,
-        scopes: &Scopes,
+        scopes: &ReadableScopes,
         history: &TableSnapshot,
         selection: &Selection,
         with_log: bool,
@@ -113,24 +113,24 @@ impl WorkerState {
     /// Builds a response's provenance. Without a live source or proofs, the scope's own staleness is reported.
     pub(crate) fn origin(
         &self,
-        scopes: &Scopes,
+        scopes: &ReadableScopes,
         history: Option<&TableSnapshot>,
         summary: QualitySummary,
     ) -> DataOrigin {
         let QualitySummary { proven_to, doubt, withheld } = summary;
-        let facts = self.aged_by_proof(self.provenance(&scopes.main), proven_to);
+        let provenance = self.aged_by_proof(self.provenance(&scopes.main), proven_to);
         let versions = history.into_iter().flat_map(|it| &it.versions);
         DataOrigin {
             region: self.region.clone(),
-            authority: facts.authority.to_owned(),
-            token: facts.token,
+            authority: provenance.authority.to_owned(),
+            token: provenance.token,
             position: scopes.main.sink.view().end,
-            staleness: facts.staleness,
+            staleness: provenance.staleness,
             proven_to,
             quality: Some(Quality::of(doubt)),
             reason: UnprovenReason::reason(doubt).to_owned(),
             withheld,
-            watermark: facts.watermark,
+            watermark: provenance.watermark,
             tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),
         }
     }

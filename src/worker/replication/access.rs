@@ -88,11 +88,11 @@ impl Access {
         };
         match self.session.people() {
             Some(known) => {
-                let line = lookup_actor(&known.table.people, &who);
+                let user = lookup_actor(&known.table.people, &who);
                 // As on the nodes, a grant's region limits where the user may act, not what they may read.
                 let region = Some(&self.region).filter(|_| role > Role::Reader);
-                let may = line.is_some_and(|line| line.has_role(role, scope, region));
-                if may { Ok(()) } else { Err(Denied::Role { who, role }) }
+                let is_allowed = user.is_some_and(|user| user.has_role(role, scope, region));
+                if is_allowed { Ok(()) } else { Err(Denied::Role { who, role }) }
             }
             // Nodes of an older release send no user table, so any user or service with a certificate is allowed.
             None if self.session.answered_ago().is_some() => Ok(()),
@@ -106,8 +106,8 @@ impl Access {
         if directive.is_none() && to != self.region.as_str() {
             return Err(Denied::NoDirective { scope: scope.clone(), from: to.to_owned() });
         }
-        let told = directive.and_then(|directive| directive.residency);
-        match told.iter().chain(self.residencies.get(scope)).find(|home| home.as_str() != to) {
+        let assigned = directive.and_then(|directive| directive.residency);
+        match assigned.iter().chain(self.residencies.get(scope)).find(|home| home.as_str() != to) {
             Some(home) => {
                 let (scope, home) = (scope.clone(), home.clone());
                 Err(Denied::Residency { scope, home, from: to.to_owned() })
@@ -126,17 +126,19 @@ impl Access {
     /// only where both allow it.
     pub fn residency_conflicts(&self) -> Vec<String> {
         let differ = |(scope, own): (&ScopeId, &RegionName)| {
-            let shown = match self.session.directive(scope)?.residency {
-                Some(told) if told == *own => return None,
-                Some(told) => {
-                    format!("the cluster keeps it in {told}, so its data is not served anywhere")
+            let conflict = match self.session.directive(scope)?.residency {
+                Some(assigned) if assigned == *own => return None,
+                Some(assigned) => {
+                    format!(
+                        "the cluster keeps it in {assigned}, so its data is not served anywhere"
+                    )
                 }
                 // Nodes of an older release send neither a user table nor residencies.
                 None if self.session.people().is_none() => return None,
                 None => format!("the cluster gives it no residency; it is served only in {own}"),
             };
             Some(format!(
-                "worker.yaml keeps {scope} in {own} and {shown}: correct or remove `residency` in \
+                "worker.yaml keeps {scope} in {own} and {conflict}: correct or remove `residency` in \
                  worker.yaml"
             ))
         };
@@ -146,13 +148,13 @@ impl Access {
     /// Logs each residency conflict once, when it appears.
     #[boxed]
     pub async fn log_residency_conflicts(self: Arc<Self>, stop: CancellationToken) {
-        let (mut directives, mut told) = (self.session.watch_directives(), Vec::new());
+        let (mut directives, mut logged) = (self.session.watch_directives(), Vec::new());
         loop {
             let now = self.residency_conflicts();
-            for what in now.iter().filter(|what| !told.contains(*what)) {
+            for what in now.iter().filter(|what| !logged.contains(*what)) {
                 tracing::warn!(what, "two settings contradict each other");
             }
-            told = now;
+            logged = now;
             let Some(Ok(())) = stop.run_until_cancelled(directives.changed()).await else { return };
         }
     }
@@ -175,12 +177,12 @@ pub async fn persist_user_table(
     session: Arc<SessionState>,
     stop: CancellationToken,
 ) {
-    let mut told = session.watch_people();
-    while let Some(Ok(())) = stop.run_until_cancelled(told.changed()).await {
-        let Some(people) = told.borrow_and_update().clone() else { continue };
+    let mut updates = session.watch_people();
+    while let Some(Ok(())) = stop.run_until_cancelled(updates.changed()).await {
+        let Some(people) = updates.borrow_and_update().clone() else { continue };
         if let Err(error) = save_json(&platform, USER_TABLE_FILE, &*people).await {
             tracing::warn!(%error, file = USER_TABLE_FILE, "cannot save the user table; retrying");
-            told.mark_changed();
+            updates.mark_changed();
             stop.run_until_cancelled(tokio::time::sleep(SAVE_RETRY_INTERVAL)).await;
         }
     }

@@ -71,8 +71,8 @@ pub struct Follower {
     sink: Sink,
     regions: Arc<Regions>,
     blobs: Option<Arc<dyn BlobCopier>>,
-    avoid: BTreeMap<RegionName, BootTime>,
-    /// The last directive revision seen. A new one clears `avoid`, because a failed source may have become usable.
+    avoided_until: BTreeMap<RegionName, BootTime>,
+    /// The last directive revision seen. A new one clears `avoided_until`, because a failed source may have become usable.
     rev: u64,
     round_robin_index: usize,
     copying: Option<RowCopyProgress>,
@@ -92,8 +92,17 @@ struct RowCopyProgress {
 impl Follower {
     pub fn new(sink: Sink, regions: Arc<Regions>, blobs: Option<Arc<dyn BlobCopier>>) -> Self {
         let source_end = Position::START;
-        let (avoid, copying) = (BTreeMap::new(), None);
-        Self { sink, regions, blobs, avoid, rev: 0, round_robin_index: 0, copying, source_end }
+        let (avoided_until, copying) = (BTreeMap::new(), None);
+        Self {
+            sink,
+            regions,
+            blobs,
+            avoided_until,
+            rev: 0,
+            round_robin_index: 0,
+            copying,
+            source_end,
+        }
     }
 
     async fn copy_blobs(&self, records: &[Bytes], from: &RegionName) -> Result<(), BlobError> {
@@ -250,12 +259,12 @@ impl Follower {
     ) -> Option<RegionName> {
         let now = self.regions.now();
         if std::mem::replace(&mut self.rev, directive.rev) != directive.rev {
-            self.avoid.clear();
+            self.avoided_until.clear();
         }
-        self.avoid.retain(|_, until| *until > now);
+        self.avoided_until.retain(|_, until| *until > now);
         // The probe detects a cut link within a second; a fetch would take three to time out.
         let is_usable = |region: &&RegionName| {
-            !self.avoid.contains_key(*region)
+            !self.avoided_until.contains_key(*region)
                 && self.regions.is_reachable(self.sink.scope(), region)
         };
         let open: Vec<_> = directive.peers.iter().map(|it| &it.region).filter(is_usable).collect();
@@ -267,6 +276,6 @@ impl Follower {
     }
 
     fn avoid_source(&mut self, source: &RegionName, span: Duration) {
-        self.avoid.insert(source.clone(), self.regions.now() + span);
+        self.avoided_until.insert(source.clone(), self.regions.now() + span);
     }
 }

@@ -56,7 +56,7 @@ pub struct Regions {
     /// Overrides of data addresses, keyed by region or by region and worker, such as `us-west-2/w2`.
     overrides: BTreeMap<String, String>,
     set_address: SetAddress,
-    book: Mutex<AddressBook>,
+    address_book: Mutex<AddressBook>,
 }
 
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl Regions {
         overrides: BTreeMap<String, String>,
         set_address: SetAddress,
     ) -> Arc<Self> {
-        Arc::new(Self { peers, clock, overrides, set_address, book: Mutex::default() })
+        Arc::new(Self { peers, clock, overrides, set_address, address_book: Mutex::default() })
     }
 
     pub fn now(&self) -> BootTime {
@@ -124,7 +124,7 @@ impl Regions {
         let (region, id) = (peer.region.as_str(), &peer.worker);
         let own = self.overrides.get(&worker_name(region, id));
         let at = own.or(self.overrides.get(region)).unwrap_or(&peer.addresses.data);
-        let (number, gone) = self.book().register(scope, peer);
+        let (number, gone) = self.address_book().register(scope, peer);
         let target = PeerTarget::named(at, region, id);
         if scope.tier == Tier::Cold {
             (self.set_address)(number | BULK_CONNECTION_BIT, Some(target.clone()));
@@ -181,13 +181,13 @@ impl Regions {
     }
 
     fn worker_for(&self, scope: &ScopeId, region: &RegionName) -> Option<u64> {
-        self.book().by_scope.get(&(scope.clone(), region.clone())).copied()
+        self.address_book().by_scope.get(&(scope.clone(), region.clone())).copied()
     }
 
     /// Returns the regions with a known worker for a scope.
     pub fn regions_of(&self, scope: &ScopeId) -> Vec<RegionName> {
-        let book = self.book();
-        let all = book.by_scope.keys().filter(|(of, _)| of == scope);
+        let address_book = self.address_book();
+        let all = address_book.by_scope.keys().filter(|(of, _)| of == scope);
         all.map(|(_, region)| region.clone()).collect()
     }
 
@@ -203,26 +203,26 @@ impl Regions {
 
     /// Returns the region and number of each worker that serves a scope matching the filter.
     pub fn workers(&self, of: impl Fn(&ScopeId) -> bool) -> BTreeSet<(RegionName, u64)> {
-        let book = self.book();
-        let all = book.by_scope.iter().filter(|((scope, _), _)| of(scope));
+        let address_book = self.address_book();
+        let all = address_book.by_scope.iter().filter(|((scope, _), _)| of(scope));
         all.map(|((_, region), number)| (region.clone(), *number)).collect()
     }
 
     /// Returns whether a worker still serves any scope.
     pub fn is_known(&self, number: u64) -> bool {
-        self.book().workers.contains_key(&number)
+        self.address_book().workers.contains_key(&number)
     }
 
     /// Records that data written by `region`'s primary has arrived, directly or through another region.
     pub fn record_arrival(&self, region: &RegionName) {
         let now = self.clock.boot();
-        self.book().last_arrival.insert(region.clone(), now);
+        self.address_book().last_arrival.insert(region.clone(), now);
     }
 
     /// Records the success or failure of a probe that was sent at `sent`.
     pub fn record_probe(&self, number: u64, sent: BootTime, answered: bool) {
         let now = self.clock.boot();
-        if let Some(known) = self.book().workers.get_mut(&number) {
+        if let Some(known) = self.address_book().workers.get_mut(&number) {
             match answered {
                 true => known.monitor.succeeded(now.millis(), micros(now - sent)),
                 false => known.monitor.failed(sent.millis(), now.millis()),
@@ -232,36 +232,43 @@ impl Regions {
 
     /// Records that this process was stalled for `span`, so that the time does not count as silence of its peers.
     pub fn record_stall(&self, span: Duration) {
-        let AddressBook { workers, last_arrival, .. } = &mut *self.book();
+        let AddressBook { workers, last_arrival, .. } = &mut *self.address_book();
         workers.values_mut().for_each(|known| known.monitor.record_stall(span.into()));
         last_arrival.values_mut().for_each(|at| *at = *at + span);
     }
 
     /// Returns whether any worker in a region responds to probes. True if none is known.
     pub fn is_up(&self, region: &RegionName) -> bool {
-        let book = self.book();
-        let mut own = book.workers.values().filter(|known| known.region == *region).peekable();
+        let address_book = self.address_book();
+        let mut own =
+            address_book.workers.values().filter(|known| known.region == *region).peekable();
         own.peek().is_none() || own.any(|known| known.monitor.is_up())
     }
 
     /// Returns whether the worker for a scope in a region responds to probes. True if none is known.
     pub fn is_reachable(&self, scope: &ScopeId, region: &RegionName) -> bool {
         let worker = self.worker_for(scope, region);
-        let book = self.book();
-        worker.and_then(|number| book.workers.get(&number)).is_none_or(|it| it.monitor.is_up())
+        let address_book = self.address_book();
+        worker
+            .and_then(|number| address_book.workers.get(&number))
+            .is_none_or(|it| it.monitor.is_up())
     }
 
     pub fn time_since_arrival(&self) -> BTreeMap<RegionName, Millis> {
         let now = self.clock.boot();
-        let book = self.book();
-        book.last_arrival.iter().map(|(region, at)| (region.clone(), (now - *at).into())).collect()
+        let address_book = self.address_book();
+        address_book
+            .last_arrival
+            .iter()
+            .map(|(region, at)| (region.clone(), (now - *at).into()))
+            .collect()
     }
 
     /// Returns the link status of each region, based on its most responsive worker.
     pub fn paths(&self) -> BTreeMap<RegionName, Path> {
         let now = self.clock.boot().millis();
         let mut links: BTreeMap<RegionName, Path> = BTreeMap::new();
-        for known in self.book().workers.values() {
+        for known in self.address_book().workers.values() {
             let Some(link) = known.monitor.path(now) else { continue };
             let best = links.entry(known.region.clone());
             best.and_modify(|known| *known = known.merge(link)).or_insert(link);
@@ -269,8 +276,8 @@ impl Regions {
         links
     }
 
-    fn book(&self) -> MutexGuard<'_, AddressBook> {
-        lock(&self.book)
+    fn address_book(&self) -> MutexGuard<'_, AddressBook> {
+        lock(&self.address_book)
     }
 }
 

@@ -48,7 +48,7 @@ pub struct DataService {
     session: Arc<SessionState>,
     access: Arc<Access>,
     clock: Arc<dyn Clock>,
-    copies: OpenSnapshots,
+    snapshots: OpenSnapshots,
     calls: BTreeMap<u8, Arc<dyn CallHandler>>,
     streams: BTreeMap<u8, Arc<dyn StreamHandler>>,
     stop: CancellationToken,
@@ -67,8 +67,8 @@ impl DataService {
         access: Arc<Access>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (copies, calls, streams, stop) = Default::default();
-        Self { sinks, session, access, clock, copies, calls, streams, stop }
+        let (snapshots, calls, streams, stop) = Default::default();
+        Self { sinks, session, access, clock, snapshots, calls, streams, stop }
     }
 
     /// Ends long polls and streams when `stop` is cancelled, so that they do not delay shutdown.
@@ -194,7 +194,7 @@ impl Service for DataService {
                 let RowsRequest { scope, copy } = protocol::decode_request(&body)?;
                 let sink = self.authorized_sink(from, &scope)?;
                 let now = self.clock.boot();
-                let (head, copy, rows) = self.copies.page(sink, copy, now).await?;
+                let (head, copy, rows) = self.snapshots.page(sink, copy, now).await?;
                 Ok(protocol::encode_page(&self.head(sink), &head, &copy.last, rows))
             }
             other => match self.calls.get(&other) {

@@ -146,9 +146,9 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
                     }
                 }
                 () = import_waiting.notified(), if self.drained.is_none() => {
-                    let Some(upkeep) = self.tier.maintenance() else { continue };
-                    let ready = upkeep.import(token).await?;
-                    self.write_extra_batch(ready).await?;
+                    let Some(maintenance) = self.tier.maintenance() else { continue };
+                    let pending = maintenance.import(token).await?;
+                    self.write_extra_batch(pending).await?;
                 }
                 (order, found) = wait_for_forks(&mut self.fork_fetch), if self.drained.is_none() => {
                     self.fork_fetch = None;
@@ -163,15 +163,15 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
 
     /// Checks the lease, the directive and the drain deadline, and acts on them. Returns `Some` if the epoch ends.
     async fn check_lease_and_directive(&mut self) -> Result<Option<EpochEnd>, TierError> {
-        let parts = self.context;
-        if parts.session.holds(parts.sink.scope()).is_none_or(|held| held.token != self.token) {
+        let context = self.context;
+        if context.session.holds(context.sink.scope()).is_none_or(|held| held.token != self.token) {
             return Ok(Some(EpochEnd::LeaseLost));
         }
-        let Some(directive) = parts.session.directive(parts.sink.scope()) else {
+        let Some(directive) = context.session.directive(context.sink.scope()) else {
             return Ok(None);
         };
         let newer = directive.epochs.last().is_some_and(|epoch| epoch.token > self.token);
-        parts.set_rev(directive.rev);
+        context.set_rev(directive.rev);
         match self.action_for(&directive) {
             _ if newer => return Ok(Some(EpochEnd::DirectiveChanged)),
             WriterAction::Write => {
@@ -186,7 +186,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
                 }
                 self.resume_if_due(false).await?;
             }
-            WriterAction::HandOver(over) => return Ok(Some(hand_over(parts, &over).await)),
+            WriterAction::HandOver(over) => return Ok(Some(hand_over(context, &over).await)),
             WriterAction::Stop => return Ok(Some(EpochEnd::DirectiveChanged)),
         }
         Ok(None)
@@ -210,19 +210,20 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
 
     /// Starts fetching the forks in the background, once per order.
     fn start_fork_fetch(&mut self, order: Order, directive: &Directive) {
-        let carried = self.context.status.borrow().last_merge.as_ref().map(|carried| carried.order);
-        let known = self.fork_fetch.as_ref().map(|(order, _)| order.id).or(carried);
+        let last_merge =
+            self.context.status.borrow().last_merge.as_ref().map(|last_merge| last_merge.order);
+        let known = self.fork_fetch.as_ref().map(|(order, _)| order.id).or(last_merge);
         if known.is_some_and(|known| known >= order.id) {
             return;
         }
         let others = directive.peers.iter().map(|peer| peer.region.clone()).collect();
         let found = self.tier.forks().map(|forks| forks.gather(self.context, others, order.forks));
-        let (sender, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let gather = Box::pin(async move {
             let _ = sender.send(OptionFuture::from(found).await.transpose());
         });
         drop(self.context.platform.spawn.spawn("forks", gather));
-        self.fork_fetch = Some((order, told));
+        self.fork_fetch = Some((order, receiver));
     }
 
     /// Writes the fork rows that the chain lacks, then reports the result.
@@ -245,8 +246,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
             }
         };
         tracing::info!(scope = %self.context.sink.scope(), %end, "forks reconciled");
-        let carried = Some(ReconcileResult { order: order.id, end });
-        self.context.status.send_modify(|status| status.last_merge = carried);
+        let last_merge = Some(ReconcileResult { order: order.id, end });
+        self.context.status.send_modify(|status| status.last_merge = last_merge);
         self.context.session.renew_now();
         Ok(())
     }
@@ -257,9 +258,9 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         }
         loop {
             self.drain_input().await?;
-            let ready = self.tier.drain(self.watermark(), self.token).await?;
-            let kind = if ready.count == 0 { BatchKind::Heartbeat } else { BatchKind::Data };
-            self.write(kind, ready).await?;
+            let pending = self.tier.drain(self.watermark(), self.token).await?;
+            let kind = if pending.count == 0 { BatchKind::Heartbeat } else { BatchKind::Data };
+            self.write(kind, pending).await?;
             if !self.has_backlog() {
                 return Ok(());
             }
@@ -276,17 +277,17 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     }
 
     async fn run_maintenance(&mut self) -> Result<(), TierError> {
-        let Some(upkeep) = self.tier.maintenance().filter(|_| self.drained.is_none()) else {
+        let Some(maintenance) = self.tier.maintenance().filter(|_| self.drained.is_none()) else {
             return Ok(());
         };
-        let ready = upkeep.next_maintenance_write(self.token).await?;
-        self.write_extra_batch(ready).await
+        let pending = maintenance.next_maintenance_write(self.token).await?;
+        self.write_extra_batch(pending).await
     }
 
     /// Writes a data record outside the batch interval, if it has any rows.
-    async fn write_extra_batch(&mut self, ready: PendingWrite) -> Result<(), TierError> {
-        if ready.count > 0 {
-            self.write(BatchKind::Data, ready).await?;
+    async fn write_extra_batch(&mut self, pending: PendingWrite) -> Result<(), TierError> {
+        if pending.count > 0 {
+            self.write(BatchKind::Data, pending).await?;
         }
         Ok(())
     }
@@ -302,8 +303,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         while self.has_backlog() {
             self.seal_batch().await?;
         }
-        let ready = self.tier.drain(self.watermark(), self.token).await?;
-        self.write(BatchKind::Barrier, ready).await?;
+        let pending = self.tier.drain(self.watermark(), self.token).await?;
+        self.write(BatchKind::Barrier, pending).await?;
         let barrier = self.context.sink.view().end;
         let resume_at = self.context.platform.clock.boot() + deadline.to_duration();
         self.drained = Some(DrainState { barrier, resume_at, promotion });
@@ -313,9 +314,9 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     }
 
     /// Resumes writing after a barrier, if the directive says so or the drain's deadline has passed.
-    async fn resume_if_due(&mut self, told: bool) -> Result<(), TierError> {
+    async fn resume_if_due(&mut self, is_ordered: bool) -> Result<(), TierError> {
         let now = self.context.platform.clock.boot();
-        if self.drained.as_ref().is_some_and(|drained| told || now >= drained.resume_at) {
+        if self.drained.as_ref().is_some_and(|drained| is_ordered || now >= drained.resume_at) {
             self.write(BatchKind::Reopen, PendingWrite::default()).await?;
             self.abandoned_drain = self.drained.take().and_then(|drained| drained.promotion);
             self.report_role(Role::Primary);
@@ -338,30 +339,30 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     /// events remain in the event log.
     async fn fork_pending_rows(&mut self) {
         let before = self.watermark();
-        let ready = self.tier.reader().and_then(|it| it.pending_rows(before)).unwrap_or_default();
-        if ready.count == 0 || self.drained.is_some() {
+        let pending = self.tier.reader().and_then(|it| it.pending_rows(before)).unwrap_or_default();
+        if pending.count == 0 || self.drained.is_some() {
             return;
         }
-        let make = self.record_builder(BatchKind::Data, ready);
+        let make = self.record_builder(BatchKind::Data, pending);
         let kept = self.context.sink.fork_late_write(self.token, make).await;
         if let Err(error) = kept {
             tracing::warn!(%error, "writes in flight were discarded");
         }
     }
 
-    async fn write(&mut self, kind: BatchKind, ready: PendingWrite) -> Result<(), TierError> {
-        let parts = self.context;
-        let is_lease_valid = parts.session.lease_check(parts.sink.scope(), self.token);
-        let (upto, count) = (ready.acknowledge_up_to, u64::from(ready.count));
-        parts.sink.write(self.token, self.record_builder(kind, ready), is_lease_valid).await?;
+    async fn write(&mut self, kind: BatchKind, pending: PendingWrite) -> Result<(), TierError> {
+        let context = self.context;
+        let is_lease_valid = context.session.lease_check(context.sink.scope(), self.token);
+        let (upto, count) = (pending.acknowledge_up_to, u64::from(pending.count));
+        context.sink.write(self.token, self.record_builder(kind, pending), is_lease_valid).await?;
         if let Some(reader) = self.tier.reader().filter(|_| count > 0) {
             reader.acknowledge_written(upto);
         }
-        let clock = parts.session.clock_state(parts.sink.scope(), parts.sink.region());
+        let clock = context.session.clock_state(context.sink.scope(), context.sink.region());
         let misdated = clock == ClockState::Quarantined;
-        self.opened_at = parts.platform.clock.wall();
+        self.opened_at = context.platform.clock.wall();
         let due = (kind != BatchKind::Barrier).then(|| self.next_write_deadline());
-        parts.status.send_modify(|status| {
+        context.status.send_modify(|status| {
             status.write_deadline = due;
             status.misdated_rows += if misdated { count } else { 0 };
         });
@@ -371,12 +372,12 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     fn record_builder(
         &self,
         kind: BatchKind,
-        ready: PendingWrite,
+        pending: PendingWrite,
     ) -> impl FnOnce(Position) -> BatchRecord + Send + use<T> {
         let (token, opened_at) = (self.token, self.opened_at);
         let (sealed_at, watermark) =
-            (self.context.platform.clock.wall(), ready.watermark.max(self.watermark()));
-        let PendingWrite { rows, count, proofs, .. } = ready;
+            (self.context.platform.clock.wall(), pending.watermark.max(self.watermark()));
+        let PendingWrite { rows, count, proofs, .. } = pending;
         let proofs = match proofs.filter(|_| self.context.session.has_cluster_version(PROOFS_SINCE))
         {
             Some(proofs) => proofs.encode(),
@@ -414,8 +415,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     }
 }
 
-async fn hand_over(parts: &ScopeContext, over: &HandOver) -> EpochEnd {
-    match parts.hand_over(over).await {
+async fn hand_over(context: &ScopeContext, over: &HandOver) -> EpochEnd {
+    match context.hand_over(over).await {
         Some(ReleaseOutcome::Committed | ReleaseOutcome::Unknown) => EpochEnd::HandedOver,
         // `None`: the barrier is no longer the chain's end, or the lease is not held. `Refused`: the next renewal lists
         // the lease again if it is still valid, and a new run of the writer resumes.

@@ -82,8 +82,8 @@ pub trait TierWriter: Send + 'static {
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError>;
 
     /// Serves this region's readers without a lease, until the cluster is reachable again.
-    async fn run_isolated(&mut self, parts: &ScopeContext, stop: &CancellationToken) {
-        stop.run_until_cancelled(parts.session.heard()).await;
+    async fn run_isolated(&mut self, context: &ScopeContext, stop: &CancellationToken) {
+        stop.run_until_cancelled(context.session.heard()).await;
     }
 
     fn reader(&mut self) -> Option<&mut dyn EventReader> {
@@ -122,8 +122,8 @@ pub trait EventReader: Send {
     /// Returns the rows that an expired lease leaves unwritten, unless the event log is enough to restore them.
     fn pending_rows(&mut self, before: WallTime) -> Option<PendingWrite>;
 
-    /// Acknowledges the events up to `upto`, whose rows are now visible.
-    fn acknowledge_written(&mut self, upto: LogOffset);
+    /// Acknowledges the events up to `up_to`, whose rows are now visible.
+    fn acknowledge_written(&mut self, up_to: LogOffset);
 
     /// Acknowledges the events whose trades are now in the replicated chain.
     async fn acknowledge_replicated(&mut self) -> Result<(), TierError>;
@@ -135,7 +135,7 @@ pub trait ForkMerger<F>: Send {
     /// Fetches the forks of this region and of `others`. Fails unless they still have the digest that was reviewed.
     fn gather(
         &self,
-        parts: &ScopeContext,
+        context: &ScopeContext,
         others: Vec<RegionName>,
         reviewed_digest: Hash,
     ) -> BoxFuture<'static, Result<F, TierError>>;

@@ -75,11 +75,11 @@ pub struct CheckResults {
     scope: ScopeId,
     region: RegionName,
     metrics: Metrics,
-    state: Mutex<Results>,
+    state: Mutex<CheckState>,
 }
 
 #[derive(Default)]
-struct Results {
+struct CheckState {
     latest: BTreeMap<Check, CheckResult>,
     /// Failures that have not been reported yet. A failure that is repaired immediately must still reach the audit log.
     unreported: BTreeMap<Check, CheckResult>,
@@ -182,7 +182,7 @@ impl CheckResults {
         self.state().latest.iter().any(|(check, result)| is_own(check) && result.is_failure())
     }
 
-    fn state(&self) -> MutexGuard<'_, Results> {
+    fn state(&self) -> MutexGuard<'_, CheckState> {
         lock(&self.state)
     }
 }
@@ -262,8 +262,11 @@ impl ValidationSchedule {
     }
 
     fn interval(&self, retries: u32) -> Duration {
-        let enhanced =
-            self.results.state().enhanced.map_or(Duration::MAX, |_| enhanced_alerting::INTERVAL);
+        let enhanced = self
+            .results
+            .state()
+            .enhanced
+            .map_or(Duration::MAX, |_| enhanced_alerting::VALIDATION_INTERVAL);
         self.validate_every.min(enhanced).min(match retries {
             0 => Duration::MAX,
             1..=QUICK_RETRIES => RETRY_INTERVAL,

@@ -394,7 +394,7 @@ impl EventLog {
 
     async fn wait_below_size_limit(&self) {
         loop {
-            let shrunk = self.inner.space_freed.notified();
+            let space_freed = self.inner.space_freed.notified();
             let (waiting, _) = self.inner.backlog();
             if FillLevel::of(waiting, self.inner.settings.bytes_max) < FillLevel::Full {
                 return;
@@ -403,7 +403,7 @@ impl EventLog {
             if self.inner.skip_lagging_consumers() {
                 continue;
             }
-            shrunk.await;
+            space_freed.await;
         }
     }
 
@@ -509,7 +509,7 @@ fn open_log(
     mut visit: impl FnMut(SegmentRecord),
 ) -> Result<SegmentedLog, SegmentOpenError> {
     let summary = Arc::clone(summary);
-    let restate: SegmentStartHook = Arc::new(move |batch| {
+    let write_summary: SegmentStartHook = Arc::new(move |batch| {
         let mut body = Vec::new();
         codec::write_summary(&lock(&summary), &mut body);
         batch.push(codec::SUMMARY, &body);
@@ -518,7 +518,7 @@ fn open_log(
         segment_bytes: settings.segment_bytes,
         sync: settings.sync,
         record_version: codec::VERSION,
-        at_segment_start: Some(restate),
+        at_segment_start: Some(write_summary),
         // Each segment starts with the summary, so a full replay is unnecessary.
         replay: Replay::Newest,
         ..Settings::new(settings.owner)
@@ -529,9 +529,9 @@ fn open_log(
         {
             Ok(log) => return Ok(log),
             Err(error) => {
-                let mended =
+                let repaired =
                     repair_closed_log(disk.as_ref(), dir, &log_settings, damage::FILLER, error)?;
-                mended.iter().for_each(|mended| findings.found(StoredPart::EventLog, mended));
+                repaired.iter().for_each(|repaired| findings.found(StoredPart::EventLog, repaired));
             }
         }
     }

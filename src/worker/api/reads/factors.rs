@@ -3,8 +3,8 @@
 //! The first request starts a task that recomputes them after every change. The task ends when requests stop.
 
 use super::{
-    ApiCall, ApiResult, ErrorResponse, Params, Scopes, WorkerApi, encoder, parameters, problem,
-    with_origin,
+    ApiCall, ApiResult, ErrorResponse, Params, ReadableScopes, WorkerApi, encoder, parameters,
+    problem, with_origin,
 };
 use crate::lock;
 use crate::query::QueryError;
@@ -60,7 +60,7 @@ enum Order {
     Abs,
 }
 
-struct Snapshot {
+struct FactorSnapshot {
     /// Includes the position and table versions that the rows were computed from.
     origin: DataOrigin,
     reader: CandleReader,
@@ -68,7 +68,7 @@ struct Snapshot {
     rows: Vec<Factors>,
 }
 
-type SnapshotResult = Option<Result<Arc<Snapshot>, Arc<QueryError>>>;
+type SnapshotResult = Option<Result<Arc<FactorSnapshot>, Arc<QueryError>>>;
 /// Identifies a task: its scope, and whether it also reads the cold tables.
 type TaskKey = (ScopeId, bool);
 
@@ -153,7 +153,10 @@ fn factor_named(name: &str) -> Result<fn(&FactorRow) -> ExportCell<'_>, ErrorRes
 }
 
 impl WorkerApi {
-    async fn latest_factors(&self, scopes: Scopes) -> Result<Arc<Snapshot>, Arc<QueryError>> {
+    async fn latest_factors(
+        &self,
+        scopes: ReadableScopes,
+    ) -> Result<Arc<FactorSnapshot>, Arc<QueryError>> {
         let key = (scopes.main.sink.scope().clone(), scopes.cold.is_some());
         let mut computed = {
             let mut tasks = lock(&self.factor_tasks.0);
@@ -173,7 +176,7 @@ impl WorkerApi {
     async fn run_factor_task(
         self,
         key: TaskKey,
-        scopes: Scopes,
+        scopes: ReadableScopes,
         computed: watch::Sender<SnapshotResult>,
     ) {
         let (mut changes, mut done) = (scopes.main.sink.watch(), None);
@@ -201,13 +204,13 @@ impl WorkerApi {
         }
     }
 
-    async fn compute_factors(&self, scopes: &Scopes) -> Result<Snapshot, QueryError> {
+    async fn compute_factors(&self, scopes: &ReadableScopes) -> Result<FactorSnapshot, QueryError> {
         let (reader, history) = self.candle_reader(scopes, &Selection::everything(), None).await?;
         let origin = DataOrigin {
             position: reader.position,
             ..self.origin(scopes, history.as_ref(), QualitySummary::default())
         };
         let (rows, reader) = self.offload(move || Ok((factors::latest(&reader)?, reader))).await?;
-        Ok(Snapshot { origin, reader, history, rows })
+        Ok(FactorSnapshot { origin, reader, history, rows })
     }
 }

@@ -43,9 +43,10 @@ impl WorkerSettings {
         };
         let mut wanted = self.declared.clone().unwrap_or_else(of_region);
         wanted.retain(|id, _| assignment.is_none_or(|it| !it.retired.contains(id)));
-        let abroad = self.bucket.as_ref().filter(|bucket| bucket.region != self.region.as_str());
+        let foreign_bucket =
+            self.bucket.as_ref().filter(|bucket| bucket.region != self.region.as_str());
         for id in assignment.iter().flat_map(|it| &it.resident).filter(|id| id.tier == Tier::Cold) {
-            if let Some(bucket) = abroad.filter(|_| wanted.remove(id).is_some()) {
+            if let Some(bucket) = foreign_bucket.filter(|_| wanted.remove(id).is_some()) {
                 tracing::error!(scope = %id, bucket_region = bucket.region, "scope not served: its data may not leave this region, and `cold.s3` is in another");
             }
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub const INTERVAL: Duration = Duration::from_secs(10);
+pub const VALIDATION_INTERVAL: Duration = Duration::from_secs(10);
 const REQUIRED_PASSES: u32 = 6;
 /// A copy that is still fetching what it missed fails `coverage` for some seconds, which must not page.
 const ESCALATE_AFTER: Duration = Duration::from_secs(30);

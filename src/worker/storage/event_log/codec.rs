@@ -33,18 +33,18 @@ pub enum EventCodecError {
     Truncated { kind: u8 },
     #[error("a record of kind {kind} has {bytes} bytes too many")]
     TrailingBytes { kind: u8, bytes: usize },
-    #[error("a record of kind {kind} holds an unknown {what}")]
-    Unknown { kind: u8, what: &'static str },
+    #[error("a record of kind {kind} holds an unknown {field}")]
+    Unknown { kind: u8, field: &'static str },
     #[error("records of version {version} are not known here; a newer program wrote them")]
     UnsupportedVersion { version: u8 },
 }
 
-/// Returns the record kind for an event, or `None` if the event is not stored. `via` states whether every binary that
+/// Returns the record kind for an event, or `None` if the event is not stored. `with_provenance` states whether every binary that
 /// may open the log can read trades with provenance.
-pub fn kind_of(event: &FeedEvent, via: bool) -> Option<u8> {
+pub fn kind_of(event: &FeedEvent, with_provenance: bool) -> Option<u8> {
     Some(match event {
         FeedEvent::Trade(_, Via::Log) => TRADE,
-        FeedEvent::Trade(..) if !via => TRADE,
+        FeedEvent::Trade(..) if !with_provenance => TRADE,
         FeedEvent::Trade(..) => TRADE_VIA,
         FeedEvent::Watermark { .. } => WATERMARK,
         FeedEvent::GapOpened { .. } => GAP_OPENED,
@@ -254,7 +254,7 @@ impl Reader<'_> {
         let (bytes, rest) = self.rest.split_at_checked(len).ok_or(short)?;
         self.rest = rest;
         let kind = self.kind;
-        std::str::from_utf8(bytes).map_err(|_| EventCodecError::Unknown { kind, what: "text" })
+        std::str::from_utf8(bytes).map_err(|_| EventCodecError::Unknown { kind, field: "text" })
     }
 
     fn source(&mut self) -> Result<Source, EventCodecError> {
@@ -294,8 +294,8 @@ impl Reader<'_> {
         Ok((consumer, LogOffset { segment: self.u64()?, offset: self.u64()? }))
     }
 
-    fn unknown(&self, what: &'static str) -> EventCodecError {
-        EventCodecError::Unknown { kind: self.kind, what }
+    fn unknown(&self, field: &'static str) -> EventCodecError {
+        EventCodecError::Unknown { kind: self.kind, field }
     }
 
     fn expect_end(self) -> Result<(), EventCodecError> {

@@ -71,14 +71,14 @@ impl Inner {
     /// Repairs the segment if `error` reports damage. Returns whether it was repaired.
     fn repair_segment(&self, error: &SegmentReadError) -> Result<bool, EventLogError> {
         let SegmentReadError::Corrupt { segment, path, .. } = error else { return Ok(false) };
-        let mended = self.log().repair(*segment, FILLER).map_err(|source| {
+        let repaired = self.log().repair(*segment, FILLER).map_err(|source| {
             self.findings.found(StoredPart::EventLog, error);
             SegmentReadError::Io { path: path.clone(), source }
         })?;
-        if let Some(mended) = &mended {
+        if let Some(repaired) = &repaired {
             self.has_lost_events.store(true, Ordering::Relaxed);
-            self.findings.found(StoredPart::EventLog, mended);
+            self.findings.found(StoredPart::EventLog, repaired);
         }
-        Ok(mended.is_some())
+        Ok(repaired.is_some())
     }
 }

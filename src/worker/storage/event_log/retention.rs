@@ -56,9 +56,16 @@ impl Inner {
         let Some(done) = lock(&self.summary).acknowledged.values().min().copied() else { return };
         let log = self.log();
         let (first, end) = (log.first_segment(), log.current_segment());
-        let most = self.settings.bytes_max / 2 / self.settings.segment_bytes.max(1);
+        let segments_max = self.settings.bytes_max / 2 / self.settings.segment_bytes.max(1);
         let now = self.clock.wall();
-        let kept = lock(&self.segment_starts).first_kept(first, done.segment, end, most, keep, now);
+        let kept = lock(&self.segment_starts).first_kept(
+            first,
+            done.segment,
+            end,
+            segments_max,
+            keep,
+            now,
+        );
         if kept > first {
             match log.remove_segments_below(kept) {
                 Ok(_) => lock(&self.segment_starts).forget_below(kept),

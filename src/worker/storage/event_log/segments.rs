@@ -37,13 +37,13 @@ impl SegmentStarts {
     }
 
     /// Returns the first segment to retain. The segments in `first..done` are fully acknowledged. Each is retained
-    /// until it is `keep` old or more than `most` segments before `end`.
+    /// until it is `keep` old or more than `segments_max` segments before `end`.
     pub fn first_kept(
         &self,
         first: u64,
         done: u64,
         end: u64,
-        most: u64,
+        segments_max: u64,
         keep: Duration,
         now: WallTime,
     ) -> u64 {
@@ -55,7 +55,7 @@ impl SegmentStarts {
             let newest = next.and_then(|(_, starts)| starts.values().map(|seen| seen.at_us).max());
             newest.is_none_or(|at_us| now_us.saturating_sub(at_us) >= keep_us)
         };
-        let by_size = end.saturating_sub(most).clamp(first, done.max(first));
+        let by_size = end.saturating_sub(segments_max).clamp(first, done.max(first));
         (by_size..done).find(|segment| !is_old(*segment)).unwrap_or(done)
     }
 
@@ -95,8 +95,8 @@ mod tests {
     #[test]
     fn acknowledged_segments_are_retained_up_to_age_and_size_limits() {
         let (starts, minute) = (ten_segments(), Duration::from_secs(60));
-        let kept = |done, most, now_s: u64| {
-            starts.first_kept(0, done, 10, most, minute, WallTime(now_s * 1000))
+        let kept = |done, segments_max, now_s: u64| {
+            starts.first_kept(0, done, 10, segments_max, minute, WallTime(now_s * 1000))
         };
         assert_eq!(kept(8, 100, 60), 0);
         assert_eq!(kept(8, 100, 100), 4, "trades to 39 are a minute old");

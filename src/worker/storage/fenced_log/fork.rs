@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"crfork 2";
 /// Magic bytes of layout 1, which has no checksum.
-const MAGIC_1: &[u8; 8] = b"crfork 1";
+const LAYOUT_1_MAGIC: &[u8; 8] = b"crfork 1";
 
 /// Once a fork file has this many bytes of records, the next record starts a new file.
 const FORK_FILE_BYTES: usize = 256 << 10;
@@ -238,15 +238,15 @@ fn encode_fork_file(token: Token, records: &[Bytes]) -> Vec<u8> {
 pub(crate) fn decode_fork_file(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), LogFileError> {
     let bytes = match bytes.split_first_chunk() {
         Some((MAGIC, _)) => record::strip_checksum(bytes)?,
-        Some((MAGIC_1, _)) => bytes,
+        Some((LAYOUT_1_MAGIC, _)) => bytes,
         _ => return Err(LogFileError::Magic),
     };
-    let mut take = FieldReader { bytes, at: MAGIC.len() };
-    let token = take.token()?;
+    let mut reader = FieldReader { bytes, at: MAGIC.len() };
+    let token = reader.token()?;
     let mut records = Vec::new();
-    while take.at < bytes.len() {
-        let len = take.u32("record length")? as usize;
-        records.push(Bytes::copy_from_slice(take.slice(len, "record")?));
+    while reader.at < bytes.len() {
+        let len = reader.u32("record length")? as usize;
+        records.push(Bytes::copy_from_slice(reader.slice(len, "record")?));
     }
     Ok((token, records))
 }
@@ -362,7 +362,7 @@ mod tests {
             assert!(decode_fork_file(&written[..at]).is_err(), "cut at {at}");
         }
         let mut first = written[..written.len() - 4].to_vec();
-        first[..8].copy_from_slice(MAGIC_1);
+        first[..8].copy_from_slice(LAYOUT_1_MAGIC);
         assert_eq!(decode_fork_file(&first), Ok((token(3), vec![record])));
     }
 }

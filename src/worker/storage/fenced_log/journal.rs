@@ -41,8 +41,8 @@ pub struct SinkJournal {
 }
 
 impl SinkJournal {
-    pub fn add_entry(&mut self, note: JournalEntry) {
-        let JournalEntry { token, fate, from_seq, to_seq, rows, at } = note;
+    pub fn add_entry(&mut self, entry: JournalEntry) {
+        let JournalEntry { token, fate, from_seq, to_seq, rows, at } = entry;
         if let Some(last) = self.ranges.iter_mut().rev().find(|range| range.fate == fate)
             && last.token == token
             && (last.to_seq + 1 == from_seq || fate == Fate::Fenced)
@@ -181,7 +181,7 @@ fn fate_code(fate: Fate) -> u8 {
 mod tests {
     use super::*;
 
-    fn note(epoch: u64, fate: Fate, seq: u64) -> JournalEntry {
+    fn entry(epoch: u64, fate: Fate, seq: u64) -> JournalEntry {
         let at = Timestamp { wall: WallTime(seq * 10), boot_ns: seq };
         let token = Token { incarnation: 0, epoch };
         JournalEntry { token, fate, from_seq: seq, to_seq: seq, rows: 2, at }
@@ -190,10 +190,10 @@ mod tests {
     #[test]
     fn rejected_writes_do_not_split_the_range_of_an_epoch() {
         let mut journal = SinkJournal::default();
-        journal.add_entry(note(2, Fate::Visible, 5));
-        journal.add_entry(note(1, Fate::Fenced, 6));
-        journal.add_entry(note(1, Fate::Fenced, 6));
-        journal.add_entry(note(2, Fate::Visible, 6));
+        journal.add_entry(entry(2, Fate::Visible, 5));
+        journal.add_entry(entry(1, Fate::Fenced, 6));
+        journal.add_entry(entry(1, Fate::Fenced, 6));
+        journal.add_entry(entry(2, Fate::Visible, 6));
         let [epoch, fenced] = journal.ranges() else { panic!("{:?}", journal.ranges()) };
         assert_eq!((epoch.from_seq, epoch.to_seq, epoch.rows), (5, 6, 4));
         assert_eq!((fenced.from_seq, fenced.to_seq, fenced.rows), (6, 6, 4));
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn journal_entry_round_trips() {
         for fate in [Fate::Visible, Fate::Replicated, Fate::Fenced, Fate::Forked] {
-            let made = note(3, fate, 9);
+            let made = entry(3, fate, 9);
             assert_eq!(JournalEntry::decode(&made.encode()), Ok(made));
         }
     }

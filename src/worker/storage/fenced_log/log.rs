@@ -1,7 +1,7 @@
 //! One scope's log: a hash chain of records, each synced before it becomes visible.
 //!
 //! Four kinds of entry share one segmented log, and so one order: a record, a cut (truncates the chain; the removed
-//! records are a fork), a fence (the highest token seen), and a note (a journal entry). Opening the log replays them.
+//! records are a fork), a fence (the highest token seen), and a journal entry. Opening the log replays them.
 //!
 //! Invariants:
 //! 1. [`RecordLog::append`] returns after the sync, and only [`RecordLog::publish`] makes a record visible.
@@ -38,7 +38,7 @@ use tokio::sync::oneshot;
 const RECORD: u8 = 1;
 const CUT: u8 = 2;
 const FENCE: u8 = 3;
-const NOTE: u8 = 4;
+const JOURNAL_ENTRY: u8 = 4;
 /// The entry kind that replaces entries lost to damage.
 pub(super) const FILLER: u8 = 5;
 
@@ -324,12 +324,12 @@ impl RecordLog {
             (end, last) = (entry.position, Some(header));
             entries.push(entry);
         }
-        let Some((final_one, before)) = entries.split_last() else { return Ok(entries) };
+        let Some((last_entry, before)) = entries.split_last() else { return Ok(entries) };
         for entry in before {
             self.log.append(RECORD, |out| encode_entry(out, entry), None);
         }
         let mut body = Vec::new();
-        encode_entry(&mut body, final_one);
+        encode_entry(&mut body, last_entry);
         self.log.append_durable(RECORD, &body).await?;
         Ok(entries)
     }
@@ -338,9 +338,9 @@ impl RecordLog {
     pub fn publish(&self, entries: &[ChainEntry], at: Timestamp) {
         let mut memory = self.memory();
         for entry in entries {
-            let note = entry.journal_entry(at);
-            self.log.append(NOTE, |out| out.extend(note.encode()), None);
-            memory.journal.add_entry(note);
+            let journal_entry = entry.journal_entry(at);
+            self.log.append(JOURNAL_ENTRY, |out| out.extend(journal_entry.encode()), None);
+            memory.journal.add_entry(journal_entry);
             memory.push(entry.clone());
         }
         memory.trim();
@@ -367,10 +367,10 @@ impl RecordLog {
     }
 
     /// Journals an event that is not a record of the chain: a rejected write or a fork.
-    pub fn add_journal_entry(&self, note: JournalEntry) {
+    pub fn add_journal_entry(&self, journal_entry: JournalEntry) {
         let mut memory = self.memory();
-        self.log.append(NOTE, |out| out.extend(note.encode()), None);
-        memory.journal.add_entry(note);
+        self.log.append(JOURNAL_ENTRY, |out| out.extend(journal_entry.encode()), None);
+        memory.journal.add_entry(journal_entry);
     }
 
     pub fn fence(&self) -> Token {
@@ -509,7 +509,7 @@ impl MemoryState {
         }
         match record.kind {
             RECORD | CUT | FILLER if record.at < self.from => {}
-            NOTE if record.at < self.journal_from => {}
+            JOURNAL_ENTRY if record.at < self.journal_from => {}
             FILLER => self.is_incomplete = true,
             RECORD if self.is_incomplete => {
                 let draft = decode_entry(body).map_err(damaged)?;
@@ -538,7 +538,7 @@ impl MemoryState {
                 to => self.cut(to),
             },
             FENCE => self.fence = self.fence.max(reader.token().map_err(damaged)?),
-            NOTE => self.journal.add_entry(JournalEntry::decode(body).map_err(damaged)?),
+            JOURNAL_ENTRY => self.journal.add_entry(JournalEntry::decode(body).map_err(damaged)?),
             value => return Err(damaged(RecordError::Unknown { field: "entry kind", value })),
         }
         Ok(())

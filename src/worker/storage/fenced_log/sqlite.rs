@@ -372,12 +372,12 @@ impl<T: TierTables> Store for SqliteStore<T> {
         Ok(Box::new(FileRowSnapshot::<T> { snapshot, table: PhantomData }))
     }
 
-    fn stage(&mut self, rows: &[Bytes], anew: bool) -> Result<(), StoreError> {
+    fn stage(&mut self, rows: &[Bytes], is_first_page: bool) -> Result<(), StoreError> {
         let rows: Result<Vec<T::Row>, RecordError> =
             rows.iter().map(|row| T::decode_row(row)).collect();
         let rows = rows.map_err(|source| self.decode_error(source))?;
         self.transact(|tx| {
-            if anew {
+            if is_first_page {
                 drop_staged::<T>(tx)?;
                 tx.execute_batch(T::CREATE_STAGED)?;
             }
@@ -390,8 +390,8 @@ impl<T: TierTables> Store for SqliteStore<T> {
         let commit = |db: &Connection| -> rusqlite::Result<()> {
             // Sync this position and all staged rows, because the log then discards its records in reliance on them.
             db.execute_batch("PRAGMA synchronous = FULL")?;
-            let stands = "INSERT INTO staged_position (seq, hash) VALUES (?1, ?2)";
-            let done = db.execute(stands, params![to.seq.cast_signed(), to.hash.0]);
+            let insert = "INSERT INTO staged_position (seq, hash) VALUES (?1, ?2)";
+            let done = db.execute(insert, params![to.seq.cast_signed(), to.hash.0]);
             db.execute_batch("PRAGMA synchronous = NORMAL")?;
             done.map(drop)
         };
@@ -403,23 +403,23 @@ impl<T: TierTables> Store for SqliteStore<T> {
             .map_err(|source| self.classify_error(source))
     }
 
-    fn install_or_discard_staged(&mut self, take: bool) -> Result<(), StoreError> {
-        let stands = self.staged_at()?.filter(|_| take);
-        self.transact(|tx| match stands {
-            Some(stands) => {
+    fn install_or_discard_staged(&mut self, install: bool) -> Result<(), StoreError> {
+        let staged_at = self.staged_at()?.filter(|_| install);
+        self.transact(|tx| match staged_at {
+            Some(staged_at) => {
                 T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(tx))?;
                 tx.execute_batch(T::INSTALL_STAGED)?;
                 tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
-                set_position::<T>(tx, stands)?;
+                set_position::<T>(tx, staged_at)?;
                 recovery::reset_checksums::<T>(tx)
             }
             None => drop_staged::<T>(tx),
         })?;
-        if let Some(stands) = stands {
-            if std::mem::take(&mut self.is_withheld) {
+        if let Some(staged_at) = staged_at {
+            if std::mem::install(&mut self.is_withheld) {
                 self.findings.repaired(StoredPart::Store, "copied from another region");
             }
-            self.position = stands;
+            self.position = staged_at;
             self.observer.on_replaced();
         }
         Ok(())
@@ -624,20 +624,20 @@ impl<T: TierTables> SharedStore<T> {
     /// Runs a query on a blocking thread. Fails while the store is withheld.
     pub async fn run_query<A: Send + 'static>(
         &self,
-        ask: impl FnOnce(&mut SqliteStore<T>) -> Result<A, StoreError> + Send + 'static,
+        query: impl FnOnce(&mut SqliteStore<T>) -> Result<A, StoreError> + Send + 'static,
     ) -> Result<A, StoreError> {
         let store = Arc::clone(&self.store);
-        let ask = move || {
+        let query = move || {
             let mut store = lock(&store);
             store.ensure_readable()?;
-            ask(&mut store)
+            query(&mut store)
         };
-        self.run_blocking(ask).await.unwrap_or(Err(StoreError::Stopped))
+        self.run_blocking(query).await.unwrap_or(Err(StoreError::Stopped))
     }
 
     /// Runs a query on the current thread, which must be allowed to block.
-    pub fn run_query_blocking<A>(&self, ask: impl FnOnce(&mut SqliteStore<T>) -> A) -> A {
-        ask(&mut lock(&self.store))
+    pub fn run_query_blocking<A>(&self, query: impl FnOnce(&mut SqliteStore<T>) -> A) -> A {
+        query(&mut lock(&self.store))
     }
 
     /// Starts `work` on a blocking thread, and returns a receiver for its result.

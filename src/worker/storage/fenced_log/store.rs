@@ -136,8 +136,8 @@ pub trait Store: Recovery + Send {
     /// Returns a snapshot of the current rows that later writes do not affect.
     fn row_snapshot(&self) -> Result<Box<dyn RowSnapshot>, StoreError>;
 
-    /// Stages another store's rows next to this store's own. `anew` first discards any staged rows.
-    fn stage(&mut self, rows: &[Bytes], anew: bool) -> Result<(), StoreError>;
+    /// Stages another store's rows next to this store's own. `is_first_page` first discards any staged rows.
+    fn stage(&mut self, rows: &[Bytes], is_first_page: bool) -> Result<(), StoreError>;
 
     /// Marks the staged rows as the complete snapshot at `at`. Durable on return.
     fn finish_staging(&mut self, at: Position) -> Result<(), StoreError>;

@@ -10,7 +10,7 @@ use std::str::FromStr;
 pub struct StreamCursor {
     /// `None` in a stream without candles.
     pub record: Option<RecordCursor>,
-    pub trade: TradeMark,
+    pub trade: TradeCursor,
 }
 
 /// The last warm record whose candles were sent. Records are identical in every region.
@@ -23,7 +23,7 @@ pub struct RecordCursor {
 
 /// The last trade read. Its offset is valid only in one worker's event log; its time is valid in every region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TradeMark {
+pub struct TradeCursor {
     pub at: LogOffset,
     pub at_us: u64,
 }
@@ -31,7 +31,7 @@ pub struct TradeMark {
 #[derive(Clone, Copy)]
 pub enum CursorAdvance {
     Record(RecordCursor),
-    Trade(TradeMark),
+    Trade(TradeCursor),
 }
 
 impl RecordCursor {
@@ -40,7 +40,7 @@ impl RecordCursor {
     }
 }
 
-impl TradeMark {
+impl TradeCursor {
     pub fn at_time(at: WallTime) -> Self {
         Self { at: LogOffset::default(), at_us: at.0.saturating_mul(1000) }
     }
@@ -57,7 +57,7 @@ impl StreamCursor {
 
 impl fmt::Display for StreamCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TradeMark { at: LogOffset { segment, offset }, at_us } = self.trade;
+        let TradeCursor { at: LogOffset { segment, offset }, at_us } = self.trade;
         write!(f, "{at_us}-{segment}-{offset}")?;
         self.record.iter().try_for_each(|RecordCursor { seq, hash }| write!(f, "-{seq}-{hash}"))
     }
@@ -75,6 +75,6 @@ impl FromStr for StreamCursor {
             [seq, hash] => Some(RecordCursor { seq, hash }),
             _ => return Err(()),
         };
-        Ok(Self { record, trade: TradeMark { at: LogOffset { segment, offset }, at_us } })
+        Ok(Self { record, trade: TradeCursor { at: LogOffset { segment, offset }, at_us } })
     }
 }

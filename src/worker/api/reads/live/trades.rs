@@ -1,6 +1,6 @@
 //! The trade events of `/v1/data/stream`, read from the event log in arrival order.
 
-use super::cursor::{CursorAdvance, TradeMark};
+use super::cursor::{CursorAdvance, TradeCursor};
 use super::{Step, reset};
 use crate::api::WorkerApi;
 use crate::ingest::ids::IdSet;
@@ -36,13 +36,13 @@ impl TradeWatch {
         api: &WorkerApi,
         peer: &Peer,
         selection: &Selection,
-        after: Option<TradeMark>,
+        after: Option<TradeCursor>,
     ) -> Self {
         let is_served = |it: &&Source| selects(selection, it) && api.may_send(it, peer);
         let served = api.hot.sources().iter().filter(is_served);
         let sent = served.map(|it| (it.clone(), IdSet::new())).collect();
         let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
-        if let Some(TradeMark { at, at_us }) = after {
+        if let Some(TradeCursor { at, at_us }) = after {
             match api.log.tail_after(at, at_us) {
                 Some(exact) => tail = exact,
                 None => {
@@ -75,7 +75,7 @@ impl TradeWatch {
                 json_row(&mut json, &to_table_trade(&trade), &mut times);
                 event = Some(Event::default().event("trade").data(String::from_utf8_lossy(&json)));
             }
-            steps.push((event, Some(CursorAdvance::Trade(TradeMark { at, at_us: trade.at_us }))));
+            steps.push((event, Some(CursorAdvance::Trade(TradeCursor { at, at_us: trade.at_us }))));
         }
         Some((steps, self))
     }

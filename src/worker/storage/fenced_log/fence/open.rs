@@ -78,9 +78,9 @@ fn open_log(
         };
         match RecordLog::open(start.clone(), bytes_max, &stored, open) {
             Err(LogError::Open(error)) => {
-                let mended =
+                let repaired =
                     segments::repair_closed_log(disk.as_ref(), &dir, &settings, FILLER, error)?;
-                mended.iter().for_each(|mended| found(mended.to_string()));
+                repaired.iter().for_each(|repaired| found(repaired.to_string()));
             }
             opened => break opened?,
         }

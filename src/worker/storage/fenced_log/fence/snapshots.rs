@@ -52,10 +52,10 @@ impl Sink {
         Ok(self.0.run_blocking(read).await??)
     }
 
-    /// Stages rows from another region's snapshot next to the local rows. `anew` first discards any staged rows.
+    /// Stages rows from another region's snapshot next to the local rows. `is_first_page` first discards any staged rows.
     #[boxed]
-    pub async fn stage(&self, rows: Vec<Bytes>, anew: bool) -> Result<(), SinkError> {
-        Ok(self.0.with_store(move |store| store.stage(&rows, anew)).await??)
+    pub async fn stage(&self, rows: Vec<Bytes>, is_first_page: bool) -> Result<(), SinkError> {
+        Ok(self.0.with_store(move |store| store.stage(&rows, is_first_page)).await??)
     }
 
     /// Replaces the local rows with the staged ones, which must be the complete snapshot at `at`, and continues the
