@@ -13,8 +13,8 @@ use std::path::Path;
 pub const ALL: &[(&str, Decoder)] = &[
     ("backup", |bytes| drop(read_from(bytes, Path::new("b")))),
     ("trades_text", |bytes| {
-        let said = ImportOptions { venue: "kraken".parse().ok(), ..ImportOptions::default() };
-        if let Ok(rows) = ImportReader::open(Body::Text(Box::new(bytes)), "XBTUSD.csv", &said) {
+        let options = ImportOptions { venue: "kraken".parse().ok(), ..ImportOptions::default() };
+        if let Ok(rows) = ImportReader::open(Body::Text(Box::new(bytes)), "XBTUSD.csv", &options) {
             let mut collector = Collector::new(Some(RowOrder::OldestFirst));
             for row in rows.flatten() {
                 let _ = collector.add(row.trade);

@@ -33,7 +33,7 @@ use cryptorun_view::contexts::resolve;
 use cryptorun_view::failure::Failure;
 use invocation::Context;
 use output::screen::Screen;
-use verb::Family;
+use verb::CommandGroup;
 
 /// A command's exit code, or the failure that prevented a result.
 type CommandResult = Result<Exit, Failure>;
@@ -56,17 +56,17 @@ type Connect<'c> = &'c (dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync);
 
 async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<'_>) -> Exit {
     let result = match verb {
-        Verb::Config(Family { verb: config::Verb::Check(args), client }) => {
+        Verb::Config(CommandGroup { verb: config::Verb::Check(args), client }) => {
             config::check::run(args, client.output, host, &mut screen)
         }
         Verb::Completions(args) => completions::run(&args, host, &mut screen),
-        Verb::Context(Family { verb, client }) => context::run(verb, &client, &mut screen),
-        Verb::Replication(Family { verb: replication::Verb::Simulate(args), client })
+        Verb::Context(CommandGroup { verb, client }) => context::run(verb, &client, &mut screen),
+        Verb::Replication(CommandGroup { verb: replication::Verb::Simulate(args), client })
             if args.is_offline() =>
         {
             replication::simulate::offline(&args, host, client.output, &mut screen)
         }
-        Verb::Audit(Family { verb, client }) if verb.is_offline() => {
+        Verb::Audit(CommandGroup { verb, client }) if verb.is_offline() => {
             resolve(&client).and_then(|client| audit::offline(verb, &client, &mut screen))
         }
         Verb::Doctor(args) => return doctor::run(args, host, screen, connect).await,
@@ -90,19 +90,19 @@ async fn run_connected(verb: Verb, host: &Host, mut screen: Screen, connect: Con
     let context = &mut Context { client, screen, format: args.output, ca };
     let result = match verb {
         Verb::Status { args, .. } => replication::status::run(args, context).await,
-        Verb::Replication(family) => replication::run(family.verb, host, context).await,
-        Verb::Audit(family) => audit::run(family.verb, context).await,
-        Verb::Cluster(family) => cluster::run(family.verb, host, context).await,
-        Verb::Region(family) => region::run(family.verb, context).await,
-        Verb::Config(family) => config::run(family.verb, host, context).await,
-        Verb::Reconcile(family) => reconcile::run(family.verb, context).await,
-        Verb::Reviews(family) => reviews::run(family.verb, context).await,
-        Verb::Data(family) => data::run(family.verb, context).await,
-        Verb::Hot(family) => hot::run(family.verb, context).await,
-        Verb::Warm(family) => warm::run(family.verb, context).await,
-        Verb::Cold(family) => cold::run(family.verb, context).await,
-        Verb::Compliance(family) => compliance::run(family.verb, context).await,
-        Verb::Notify(family) => notify::run(family.verb, context).await,
+        Verb::Replication(group) => replication::run(group.verb, host, context).await,
+        Verb::Audit(group) => audit::run(group.verb, context).await,
+        Verb::Cluster(group) => cluster::run(group.verb, host, context).await,
+        Verb::Region(group) => region::run(group.verb, context).await,
+        Verb::Config(group) => config::run(group.verb, host, context).await,
+        Verb::Reconcile(group) => reconcile::run(group.verb, context).await,
+        Verb::Reviews(group) => reviews::run(group.verb, context).await,
+        Verb::Data(group) => data::run(group.verb, context).await,
+        Verb::Hot(group) => hot::run(group.verb, context).await,
+        Verb::Warm(group) => warm::run(group.verb, context).await,
+        Verb::Cold(group) => cold::run(group.verb, context).await,
+        Verb::Compliance(group) => compliance::run(group.verb, context).await,
+        Verb::Notify(group) => notify::run(group.verb, context).await,
         Verb::Slo(args) => slo::run(args, context).await,
         Verb::Whoami(_) => whoami::run(context).await,
         Verb::Doctor(_) | Verb::Context(_) | Verb::Completions(_) => {

@@ -23,37 +23,37 @@ pub enum Verb {
     /// Check settings, certificates, ports, clocks, disks, peers and venues
     Doctor(doctor::Doctor),
     /// Request, approve and follow changes of a scope's holder
-    Replication(Family<replication::Verb>),
+    Replication(CommandGroup<replication::Verb>),
     /// Fail over, drain or restore a whole region
-    Region(Family<region::Verb>),
+    Region(CommandGroup<region::Verb>),
     /// Initialize and manage the cluster
-    Cluster(Family<cluster::Verb>),
+    Cluster(CommandGroup<cluster::Verb>),
     /// Check settings files, and show or change the replicated configuration
-    Config(Family<config::Verb>),
+    Config(CommandGroup<config::Verb>),
     /// Read live trades and quotes
-    Hot(Family<hot::Verb>),
+    Hot(CommandGroup<hot::Verb>),
     /// Read candles
-    Warm(Family<warm::Verb>),
+    Warm(CommandGroup<warm::Verb>),
     /// Inspect, verify and import history tables
-    Cold(Family<cold::Verb>),
+    Cold(CommandGroup<cold::Verb>),
     /// Check that the data of every region is complete and valid
-    Data(Family<data::Verb>),
+    Data(CommandGroup<data::Verb>),
     /// Merge writes that diverged during a failover
-    Reconcile(Family<reconcile::Verb>),
+    Reconcile(CommandGroup<reconcile::Verb>),
     /// List and decide reviews of diverged writes
-    Reviews(Family<reviews::Verb>),
+    Reviews(CommandGroup<reviews::Verb>),
     /// Read, export and verify the audit log
-    Audit(Family<audit::Verb>),
+    Audit(CommandGroup<audit::Verb>),
     /// Produce compliance reports
-    Compliance(Family<compliance::Verb>),
+    Compliance(CommandGroup<compliance::Verb>),
     /// List and test notification targets
-    Notify(Family<notify::Verb>),
+    Notify(CommandGroup<notify::Verb>),
     /// Show each service level objective and its current value
     Slo(slo::Slo),
     /// Show your identity, roles and pending approvals
     Whoami(ClientArgs),
     /// Manage named sets of endpoints and certificates
-    Context(Family<context::Verb>),
+    Context(CommandGroup<context::Verb>),
     /// Print a shell completion script
     Completions(completions::Completions),
 }
@@ -86,7 +86,7 @@ impl Verb {
 
 /// A family of verbs and the settings they share.
 #[derive(Clone, Debug, Args)]
-pub struct Family<V: Subcommand> {
+pub struct CommandGroup<V: Subcommand> {
     /// The client's settings.
     #[command(flatten)]
     pub client: ClientArgs,

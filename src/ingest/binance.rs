@@ -131,7 +131,7 @@ impl Binance {
     }
 
     fn pair(&self, channel: Channel, name: &str) -> Result<&Instrument, DecodeError> {
-        let unknown = DecodeError::Field { channel, symbol: None, what: "symbol" };
+        let unknown = DecodeError::Field { channel, symbol: None, field: "symbol" };
         self.pairs.get(name).ok_or(unknown)
     }
 

@@ -128,7 +128,7 @@ fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeE
 
 impl Coinbase {
     fn pair(&self, channel: Channel, product: &str) -> Result<&Instrument, DecodeError> {
-        let unnamed = DecodeError::Field { channel, symbol: None, what: "product_id" };
+        let unnamed = DecodeError::Field { channel, symbol: None, field: "product_id" };
         let symbol = from_dashed(product).ok_or(unnamed)?;
         self.pairs.get(&symbol).ok_or(DecodeError::NoInstrument { channel, symbol })
     }

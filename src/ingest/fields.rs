@@ -15,15 +15,15 @@ pub struct FieldParser<'a> {
 }
 
 impl FieldParser<'_> {
-    pub fn malformed(&self, what: &'static str) -> DecodeError {
+    pub fn malformed(&self, field: &'static str) -> DecodeError {
         let symbol = Some(self.instrument.symbol.clone());
-        DecodeError::Field { channel: self.channel, symbol, what }
+        DecodeError::Field { channel: self.channel, symbol, field }
     }
 
-    fn number(&self, what: &'static str, text: &str, scale: u8) -> Result<i64, DecodeError> {
+    fn number(&self, field: &'static str, text: &str, scale: u8) -> Result<i64, DecodeError> {
         parse_fixed(text, scale).map_err(|source| {
             let symbol = self.instrument.symbol.clone();
-            DecodeError::Number { channel: self.channel, symbol, what, source }
+            DecodeError::Number { channel: self.channel, symbol, field, source }
         })
     }
 
@@ -31,11 +31,11 @@ impl FieldParser<'_> {
     /// may predate a coarser tick size, or follow a finer one that is not known here yet.
     fn number_with_scale(
         &self,
-        what: &'static str,
+        field: &'static str,
         text: &str,
         scale: u8,
     ) -> Result<(i64, u8), DecodeError> {
-        self.number(what, text, scale).map(|number| (number, scale)).or_else(|error| {
+        self.number(field, text, scale).map(|number| (number, scale)).or_else(|error| {
             let fits = |scale| Some((parse_fixed(text, scale).ok()?, scale));
             (scale..=UNDECLARED_SCALE_MAX).find_map(fits).ok_or(error)
         })

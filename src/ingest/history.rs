@@ -19,7 +19,7 @@ const PAGES_MAX: usize = 20;
 /// The maximum number of requests in a binary search for an id at a venue that pages by time.
 const SEARCH_STEPS_MAX: usize = 48;
 /// The search pages forward instead of bisecting when the id is at most this many pages ahead.
-const NEAR_PAGES: u64 = 3;
+const FORWARD_PAGES_MAX: u64 = 3;
 /// A trade more than this long after the expected times belongs to a later id series that reuses the id.
 const SERIES_TIME_TOLERANCE_US: u64 = 1_000_000;
 
@@ -193,7 +193,7 @@ impl VenueHistory {
             let mut is_near = false;
             match (ends, page.next.filter(|next| *next > early)) {
                 (Some((first, last)), Some(next)) if last < wanted => {
-                    is_near = wanted - last <= NEAR_PAGES * (last - first + 1);
+                    is_near = wanted - last <= FORWARD_PAGES_MAX * (last - first + 1);
                     early = next;
                 }
                 (Some((first, _)), _) if first <= wanted => return Ok(page),

@@ -207,9 +207,9 @@ mod tests {
         fn id_set_behaves_like_a_btree_set(steps in prop::collection::vec((0u8..4, 0u64..40, 0u64..8), 0..60)) {
             let mut set = IdSet::new();
             let mut plain: BTreeSet<u64> = BTreeSet::new();
-            for (what, first, len) in steps {
+            for (operation, first, len) in steps {
                 let range = IdRange { first, last: first + len };
-                match what {
+                match operation {
                     0 => prop_assert_eq!(set.insert(first), plain.insert(first)),
                     1 => { set.insert_range(range); plain.extend(range.first..=range.last); }
                     2 => prop_assert_eq!(set.remove(first), plain.remove(&first)),

@@ -142,8 +142,8 @@ impl VenueSession {
                 biased;
                 () = stop.cancelled() => return None,
                 done = &mut future => return Some(done),
-                Some(told) = self.region_updates.recv() => {
-                    self.intake.on_region_update(self.connector.now(), told, &mut actions);
+                Some(update) = self.region_updates.recv() => {
+                    self.intake.on_region_update(self.connector.now(), update, &mut actions);
                 }
             }
             for action in actions.drain(..) {
@@ -194,8 +194,8 @@ impl VenueSession {
                     socket.close().await;
                     return Err(CloseReason::Stopped);
                 }
-                Some(told) = self.region_updates.recv() => {
-                    self.intake.on_region_update(self.connector.now(), told, &mut actions);
+                Some(update) = self.region_updates.recv() => {
+                    self.intake.on_region_update(self.connector.now(), update, &mut actions);
                 }
                 Some(prepared) = OptionFuture::from(successor.as_mut()) => {
                     successor = None;
@@ -203,10 +203,10 @@ impl VenueSession {
                         std::mem::replace(&mut socket, next).close().await;
                     }
                 }
-                heard = socket.next() => {
-                    let heard = heard?;
-                    let is_tick = matches!(heard, SocketEvent::Tick);
-                    heard.dispatch(&mut self.intake, self.connector.now(), &mut actions);
+                input = socket.next() => {
+                    let input = input?;
+                    let is_tick = matches!(input, SocketEvent::Tick);
+                    input.dispatch(&mut self.intake, self.connector.now(), &mut actions);
                     if is_tick {
                         self.publish();
                     }

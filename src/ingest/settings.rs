@@ -60,7 +60,7 @@ impl VenueSettings {
                 vec![(self.ws_url.clone(), self.adapter())]
             }
         };
-        let lines = parts.into_iter().flat_map(|(url, venue)| {
+        let specs = parts.into_iter().flat_map(|(url, venue)| {
             let chunks = self.symbols.chunks(venue.capabilities().pairs_max);
             let spec = |symbols: &[Symbol]| {
                 let (url, venue, symbols) = (url.clone(), venue.new_instance(), symbols.to_vec());
@@ -68,7 +68,7 @@ impl VenueSettings {
             };
             chunks.map(spec).collect::<Vec<_>>()
         });
-        lines.collect()
+        specs.collect()
     }
 }
 

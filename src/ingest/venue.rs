@@ -86,7 +86,7 @@ pub trait VenueAdapter: Send + Sync + 'static {
 
     fn decode_book(&self, symbol: &Symbol, _body: &[u8]) -> Result<BookMessage, DecodeError> {
         let (channel, symbol) = (Channel::Book, Some(symbol.clone()));
-        Err(DecodeError::Field { channel, symbol, what: "snapshot by REST" })
+        Err(DecodeError::Field { channel, symbol, field: "snapshot by REST" })
     }
 }
 
@@ -337,10 +337,10 @@ pub enum DecodeError {
     NotJson { source: serde_json::Error },
     #[error("{channel} message of an unexpected shape")]
     Shape { channel: Channel, source: serde_json::Error },
-    #[error("{channel} message: {what} is missing or malformed")]
-    Field { channel: Channel, symbol: Option<Symbol>, what: &'static str },
-    #[error("{channel} {symbol}: {what} is unusable")]
-    Number { channel: Channel, symbol: Symbol, what: &'static str, source: DecimalError },
+    #[error("{channel} message: {field} is missing or malformed")]
+    Field { channel: Channel, symbol: Option<Symbol>, field: &'static str },
+    #[error("{channel} {symbol}: {field} is unusable")]
+    Number { channel: Channel, symbol: Symbol, field: &'static str, source: DecimalError },
     #[error("{channel} {symbol}: the pair's precision is not known")]
     NoInstrument { channel: Channel, symbol: Symbol },
     #[error("the venue answered: {reason}")]

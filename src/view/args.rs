@@ -133,7 +133,7 @@ pub struct ScopeArgs {
 
 /// [`ScopeArgs`] as typed.
 #[derive(Clone, Debug, Args)]
-struct TypedScope {
+struct RawScopeArgs {
     /// Tier (hot, warm, cold or app) or scope, such as warm/global
     #[arg(long, value_parser = TierOrScope::from_str)]
     tier: TierOrScope,
@@ -144,17 +144,17 @@ struct TypedScope {
 
 impl Args for ScopeArgs {
     fn augment_args(command: clap::Command) -> clap::Command {
-        TypedScope::augment_args(command)
+        RawScopeArgs::augment_args(command)
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        TypedScope::augment_args_for_update(command)
+        RawScopeArgs::augment_args_for_update(command)
     }
 }
 
 impl FromArgMatches for ScopeArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let TypedScope { tier, group } = TypedScope::from_arg_matches(matches)?;
+        let RawScopeArgs { tier, group } = RawScopeArgs::from_arg_matches(matches)?;
         let group = tier.merge_group(group.as_deref()).map_err(|conflict| {
             clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, format!("{conflict}\n"))
         })?;

@@ -33,7 +33,8 @@ pub struct Profile {
 pub fn link(bundle: &Path, name: Option<String>) -> Result<String, Failure> {
     let file = if bundle.is_dir() { bundle.join(BUNDLE_FILE) } else { bundle.to_owned() };
     let name = name.unwrap_or(read(&file)?.name);
-    let (target, path) = (file.canonicalize().map_err(cannot_write(&file))?, prepare(&name)?);
+    let (target, path) =
+        (file.canonicalize().map_err(cannot_write(&file))?, new_context_path(&name)?);
     let temporary = path.with_extension("new");
     drop(std::fs::remove_file(&temporary));
     let linked = std::os::unix::fs::symlink(target, &temporary);
@@ -93,8 +94,10 @@ pub fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
         crl: absolute(&client.crl),
         name,
     };
-    let (path, text) =
-        (prepare(&profile.name)?, serde_yaml_ng::to_string(&profile).map_err(Failure::usage)?);
+    let (path, text) = (
+        new_context_path(&profile.name)?,
+        serde_yaml_ng::to_string(&profile).map_err(Failure::usage)?,
+    );
     // Remove any symlink first: writing through it would modify a user bundle.
     drop(std::fs::remove_file(&path));
     private::write(&path, text.as_bytes()).map_err(cannot_write(&path))?;
@@ -146,7 +149,7 @@ pub fn existing_context_path(name: &str) -> Result<PathBuf, Failure> {
 }
 
 /// Checks a new context's name, creates the folder and returns the file's path.
-fn prepare(name: &str) -> Result<PathBuf, Failure> {
+fn new_context_path(name: &str) -> Result<PathBuf, Failure> {
     if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c)) {
         return Err(Failure::usage(
             "a context's name may contain only letters, digits and . _ - @",

@@ -71,38 +71,38 @@ pub async fn measure(client: &Client) -> Result<[SloStatus; 8], Failure> {
     let unavailable = streams.iter().flat_map(|it| it.unavailable.keys()).cloned().collect();
     let (streams, caches, tables, samples) =
         (rows(streams), rows(caches), rows(tables), rows(samples));
-    let seen = Observations { status, regions, streams, tables, caches, samples, unavailable };
-    Ok(Objective::ALL.map(|objective| evaluate(objective, &seen)))
+    let observed = Observations { status, regions, streams, tables, caches, samples, unavailable };
+    Ok(Objective::ALL.map(|objective| evaluate(objective, &observed)))
 }
 
-fn rows<T>(answers: Result<RegionResponses<T>, Failure>) -> Vec<T> {
-    answers.map(|answers| answers.rows).unwrap_or_default()
+fn rows<T>(responses: Result<RegionResponses<T>, Failure>) -> Vec<T> {
+    responses.map(|responses| responses.rows).unwrap_or_default()
 }
 
-fn evaluate(objective: Objective, seen: &Observations) -> SloStatus {
+fn evaluate(objective: Objective, observed: &Observations) -> SloStatus {
     let thresholds = objective.thresholds();
     let (value, mut at) = match objective {
-        Objective::HotLag => worst_hot_lag(seen),
-        Objective::HotGaps => worst_gap_share(seen),
-        Objective::WarmLag => oldest_copy(seen, Tier::Warm),
-        Objective::CacheHits => worst_hit_rate(seen),
-        Objective::ColdLag => oldest_copy(seen, Tier::Cold),
-        Objective::Integrity => worst_damage_share(seen),
-        Objective::RoundTrip => worst_round_trip(seen),
-        Objective::ClockSkew => worst_clock_skew(seen),
+        Objective::HotLag => worst_hot_lag(observed),
+        Objective::HotGaps => worst_gap_share(observed),
+        Objective::WarmLag => oldest_copy(observed, Tier::Warm),
+        Objective::CacheHits => worst_hit_rate(observed),
+        Objective::ColdLag => oldest_copy(observed, Tier::Cold),
+        Objective::Integrity => worst_damage_share(observed),
+        Objective::RoundTrip => worst_round_trip(observed),
+        Objective::ClockSkew => worst_clock_skew(observed),
     }
     .unzip();
     let mut level = value.map(|value| thresholds.level(value));
-    if objective == Objective::CacheHits && value.is_none() && !seen.caches.is_empty() {
+    if objective == Objective::CacheHits && value.is_none() && !observed.caches.is_empty() {
         (level, at) = (Some(Level::Ok), Some(format!("fewer than {MIN_CACHE_READS} reads")));
     }
     let unmeasured = match objective {
-        Objective::WarmLag => unreported(seen, Tier::Warm),
-        Objective::ColdLag => unreported(seen, Tier::Cold),
+        Objective::WarmLag => unreported(observed, Tier::Warm),
+        Objective::ColdLag => unreported(observed, Tier::Cold),
         Objective::RoundTrip => Vec::new(),
-        _ => seen.unavailable.clone(),
+        _ => observed.unavailable.clone(),
     };
-    let samples = || seen.samples.iter().filter(|sample| sample.objective == objective);
+    let samples = || observed.samples.iter().filter(|sample| sample.objective == objective);
     let is_time = thresholds.unit == SloUnit::Millis;
     let text = |value: u64| if is_time { Millis(value).to_string() } else { percent(value) };
     SloStatus {
@@ -169,12 +169,12 @@ impl SloStatus {
 }
 
 /// Returns the largest lag of a hot stream.
-fn worst_hot_lag(seen: &Observations) -> WorstValue {
-    seen.streams.iter().map(|it| (it.lag.0, format!("{} in {}", it.symbol, it.region))).max()
+fn worst_hot_lag(observed: &Observations) -> WorstValue {
+    observed.streams.iter().map(|it| (it.lag.0, format!("{} in {}", it.symbol, it.region))).max()
 }
 
 /// Returns the largest share of missing trades in a hot stream.
-fn worst_gap_share(seen: &Observations) -> WorstValue {
+fn worst_gap_share(observed: &Observations) -> WorstValue {
     let of = |it: &HotStream| {
         let count = |spans: &[IdSpan]| -> u64 {
             spans.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum()
@@ -184,27 +184,27 @@ fn worst_gap_share(seen: &Observations) -> WorstValue {
         let location = format!("{} in {}", it.symbol, it.region);
         (share(missing, it.trades.saturating_add(missing)), location)
     };
-    seen.streams.iter().map(of).max()
+    observed.streams.iter().map(of).max()
 }
 
 /// Returns the largest share of missing or recently damaged files in a table.
-fn worst_damage_share(seen: &Observations) -> WorstValue {
+fn worst_damage_share(observed: &Observations) -> WorstValue {
     let of = |it: &ColdTable| {
         let location = format!("{} {} in {}", it.scope, it.table, it.region);
         (share(it.missing.max(it.damaged), it.files), location)
     };
-    seen.tables.iter().map(of).max()
+    observed.tables.iter().map(of).max()
 }
 
 /// Returns the lowest hit rate among the caches with enough reads.
-fn worst_hit_rate(seen: &Observations) -> WorstValue {
-    let active = seen.caches.iter().filter(|it| it.reads >= MIN_CACHE_READS);
+fn worst_hit_rate(observed: &Observations) -> WorstValue {
+    let active = observed.caches.iter().filter(|it| it.reads >= MIN_CACHE_READS);
     active.map(|it| (share(it.hits, it.reads), format!("{} in {}", it.scope, it.region))).min()
 }
 
 /// Returns the age of the oldest copy of a tier's data.
-fn oldest_copy(seen: &Observations, tier: Tier) -> WorstValue {
-    let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
+fn oldest_copy(observed: &Observations, tier: Tier) -> WorstValue {
+    let scopes = observed.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
     let copies = scopes.flat_map(|scope| {
         let copy = |(region, sink): (&_, &cryptorun_core::wire::SinkStatus)| {
             Some((sink.age?.0, format!("{} in {region}", scope.scope)))
@@ -215,8 +215,8 @@ fn oldest_copy(seen: &Observations, tier: Tier) -> WorstValue {
 }
 
 /// Returns the regions with a copy whose age the nodes do not know, because no live worker reports it.
-fn unreported(seen: &Observations, tier: Tier) -> Vec<RegionName> {
-    let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
+fn unreported(observed: &Observations, tier: Tier) -> Vec<RegionName> {
+    let scopes = observed.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
     let copies =
         scopes.flat_map(|scope| &scope.regions).filter(|(_, sink)| sink.reported.is_none());
     let regions: BTreeSet<&RegionName> = copies.map(|(region, _)| region).collect();
@@ -224,8 +224,8 @@ fn unreported(seen: &Observations, tier: Tier) -> Vec<RegionName> {
 }
 
 /// Returns the longest round-trip time between two nodes.
-fn worst_round_trip(seen: &Observations) -> WorstValue {
-    let links = seen.regions.iter().flat_map(|region| {
+fn worst_round_trip(observed: &Observations) -> WorstValue {
+    let links = observed.regions.iter().flat_map(|region| {
         let reports = region.report.iter().flat_map(|report| &report.control);
         reports.filter_map(|(to, path)| match path.reach {
             Reach::Up { rtt_us } => {
@@ -239,9 +239,10 @@ fn worst_round_trip(seen: &Observations) -> WorstValue {
 
 /// Returns the largest clock offset, net of measurement uncertainty. A node that disagrees with all others is named
 /// alone.
-fn worst_clock_skew(seen: &Observations) -> WorstValue {
-    let reports =
-        || seen.regions.iter().filter_map(|it| Some((&it.region, &it.report.as_ref()?.offsets)));
+fn worst_clock_skew(observed: &Observations) -> WorstValue {
+    let reports = || {
+        observed.regions.iter().filter_map(|it| Some((&it.region, &it.report.as_ref()?.offsets)))
+    };
     let target = Objective::ClockSkew.thresholds().target;
     let is_outlier = |region: &RegionName| {
         let measured: Vec<_> = reports().filter_map(|(_, offsets)| offsets.get(region)).collect();
@@ -259,7 +260,7 @@ fn worst_clock_skew(seen: &Observations) -> WorstValue {
             (offset.lower_bound_ms(), at)
         })
     });
-    let workers = seen.samples.iter().filter(|sample| sample.objective == Objective::ClockSkew);
+    let workers = observed.samples.iter().filter(|sample| sample.objective == Objective::ClockSkew);
     pairs
         .chain(workers.filter_map(|it| Some((it.value?, format!("a worker in {}", it.region)))))
         .max()
@@ -279,14 +280,15 @@ mod tests {
 
     #[test]
     fn lag_is_not_ok_while_a_copy_is_unreported() {
-        let mut seen = observations();
-        assert_eq!(evaluate(Objective::WarmLag, &seen).level, Some(Level::Ok));
+        let mut observed = observations();
+        assert_eq!(evaluate(Objective::WarmLag, &observed).level, Some(Level::Ok));
 
-        let warm = seen.status.scopes.iter_mut().find(|it| it.scope.tier == Tier::Warm).unwrap();
+        let warm =
+            observed.status.scopes.iter_mut().find(|it| it.scope.tier == Tier::Warm).unwrap();
         let (region, sink) = warm.regions.iter_mut().next().unwrap();
         (sink.age, sink.reported) = (None, None);
         let region = region.clone();
-        let slo = evaluate(Objective::WarmLag, &seen);
+        let slo = evaluate(Objective::WarmLag, &observed);
         assert_eq!((slo.level, slo.unmeasured), (None, vec![region]));
     }
 
@@ -300,8 +302,8 @@ mod tests {
                 hits: *hits,
             };
             let caches = reads.iter().map(cache).collect();
-            let seen = Observations { caches, ..observations() };
-            let slo = evaluate(Objective::CacheHits, &seen);
+            let observed = Observations { caches, ..observations() };
+            let slo = evaluate(Objective::CacheHits, &observed);
             (slo.now_ppm, slo.level)
         };
         assert_eq!(judged(&[]), (None, None));

@@ -67,16 +67,16 @@ pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<
 
 /// Resolves a scope as typed to its canonical name.
 pub async fn resolve_scope(
-    asked: &ScopeId,
+    given: &ScopeId,
     sessions: &[SessionStatus],
     client: &Client,
 ) -> Result<ScopeId, Failure> {
     let held = sessions.iter().flat_map(|it| &it.holds).map(|lease| &lease.scope);
-    if let Ok(scope) = asked.resolve(held.chain(sessions.iter().flat_map(|it| &it.scopes))) {
+    if let Ok(scope) = given.resolve(held.chain(sessions.iter().flat_map(|it| &it.scopes))) {
         return Ok(scope);
     }
     let status: Status = lookup("/v1/status", client).await?;
-    asked.resolve(status.scopes.iter().map(|it| &it.scope)).map_err(Failure::usage)
+    given.resolve(status.scopes.iter().map(|it| &it.scope)).map_err(Failure::usage)
 }
 
 /// Resolves a region name or alias to its canonical name.
@@ -126,7 +126,7 @@ impl<T> RegionResponses<T> {
     /// Fails if any region did not respond.
     pub fn require_all(&self) -> Result<(), Failure> {
         let silent: Vec<String> =
-            self.unavailable.iter().map(|(region, why)| format!("{region} ({why})")).collect();
+            self.unavailable.iter().map(|(region, cause)| format!("{region} ({cause})")).collect();
         if silent.is_empty() {
             return Ok(());
         }
@@ -145,24 +145,24 @@ pub async fn query_members<T: DeserializeOwned>(
         Err(Failure::Check { .. }) => Vec::new(),
         reached => reached?,
     };
-    let mut answers = RegionResponses {
+    let mut responses = RegionResponses {
         rows: Vec::new(),
         unavailable: regions_without_worker(&reached, region, client).await?,
     };
-    let asked: Vec<_> = reached.iter().map(|workers| workers.get(path)).collect();
-    for (workers, answer) in reached.iter().zip(join_all(asked).await) {
+    let given: Vec<_> = reached.iter().map(|workers| workers.get(path)).collect();
+    for (workers, answer) in reached.iter().zip(join_all(given).await) {
         let cause = match answer {
             Ok(rows) => {
-                answers.rows.extend(rows);
+                responses.rows.extend(rows);
                 continue;
             }
             Err(Failure::Refused(problem)) if problem.status != 403 => problem.detail,
             Err(forbidden @ Failure::Refused(_)) => return Err(forbidden),
             Err(_) => "its worker does not answer".to_owned(),
         };
-        answers.unavailable.insert(workers.region.clone(), cause);
+        responses.unavailable.insert(workers.region.clone(), cause);
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// Returns the regions that keep a scope and are not among `reached`.
@@ -219,14 +219,14 @@ mod tests {
             scopes: scopes.iter().map(|scope| scope.parse().unwrap()).collect(),
             ..one.clone()
         };
-        let asked = |all: &[SessionStatus]| -> Vec<u64> {
+        let given = |all: &[SessionStatus]| -> Vec<u64> {
             covering_sessions(all).into_values().flatten().map(|it| it.renewed.0).collect()
         };
         let (majors, alts) = ("warm/majors", "warm/alts");
         let share = [of(7, &["hot/us-east-1", majors]), of(3, &["hot/us-east-1", alts])];
-        assert_eq!(asked(&share), [3, 7]);
-        assert_eq!(asked(&[of(3, &[alts]), of(7, &[majors, alts])]), [7], "a worker joins");
-        assert_eq!(asked(&[of(7, &[majors]), of(3, &[majors])]), [3]);
-        assert_eq!(asked(&[of(7, &[]), of(3, &[])]), [3], "an older node names no scopes");
+        assert_eq!(given(&share), [3, 7]);
+        assert_eq!(given(&[of(3, &[alts]), of(7, &[majors, alts])]), [7], "a worker joins");
+        assert_eq!(given(&[of(7, &[majors]), of(3, &[majors])]), [3]);
+        assert_eq!(given(&[of(7, &[]), of(3, &[])]), [3], "an older node names no scopes");
     }
 }

@@ -60,7 +60,7 @@ pub struct RegionArgs {
 #[derive(Clone, Debug, Args)]
 pub struct TableArgs {
     #[command(flatten)]
-    which: RegionArgs,
+    filter: RegionArgs,
     /// Group of the scope
     #[arg(long, default_value = "global")]
     group: String,
@@ -127,14 +127,16 @@ async fn mark_lost(args: MarkLost, context: &mut Context) -> CommandResult {
 
 pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     let mut tables: Vec<ColdTable> = Vec::new();
-    let (which, act) = match verb {
-        Verb::Ls(which) => (which, None),
-        Verb::Backfill(TableArgs { which, group }) => (which, Some(path("backfill", &group, None))),
-        Verb::Verify(Verify { of: TableArgs { which, group }, at }) => {
-            (which, Some(path("verify", &group, at)))
+    let (filter, act) = match verb {
+        Verb::Ls(filter) => (filter, None),
+        Verb::Backfill(TableArgs { filter, group }) => {
+            (filter, Some(path("backfill", &group, None)))
         }
-        Verb::Imports(TableArgs { which, group }) => {
-            return imports::list(&group, which.region.as_ref(), context).await;
+        Verb::Verify(Verify { of: TableArgs { filter, group }, at }) => {
+            (filter, Some(path("verify", &group, at)))
+        }
+        Verb::Imports(TableArgs { filter, group }) => {
+            return imports::list(&group, filter.region.as_ref(), context).await;
         }
         Verb::Revert(args) => return imports::revert(args, context).await,
         Verb::Export(args) => return export::run(*args, context).await,
@@ -143,7 +145,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
         Verb::Import(args) => return import::run(*args, context).await,
     };
     let ProbedRegions { responding, unavailable } =
-        each_region(which.region.as_ref(), context).await?;
+        each_region(filter.region.as_ref(), context).await?;
     for workers in responding {
         let screen = RefCell::new(&mut context.screen);
         let of_region = workers.query_all(async |worker| {

@@ -124,14 +124,17 @@ fn report(findings: &Vec<Finding>, client: &ClientArgs, screen: &mut Screen) -> 
     Ok(if failed > 0 { Exit::CheckFailed } else { Exit::Done })
 }
 
-fn line(Finding { level, check, subject, message, fix }: &Finding, facts: &TerminalInfo) -> String {
-    let word = match level {
+fn line(
+    Finding { level, check, subject, message, fix }: &Finding,
+    terminal: &TerminalInfo,
+) -> String {
+    let label = match level {
         FindingLevel::Ok => "ok  ".to_owned(),
-        FindingLevel::Warning => colourize("WARN", Tone::Warn, facts),
-        FindingLevel::Failure => colourize("FAIL", Tone::Bad, facts),
+        FindingLevel::Warning => colourize("WARN", Tone::Warn, terminal),
+        FindingLevel::Failure => colourize("FAIL", Tone::Bad, terminal),
     };
     let fix = fix.as_ref().map(|fix| format!("{:18}fix: {fix}\n", "")).unwrap_or_default();
-    format!("{word}  {check:<11} {subject}: {message}\n{fix}")
+    format!("{label}  {check:<11} {subject}: {message}\n{fix}")
 }
 
 #[cfg(test)]

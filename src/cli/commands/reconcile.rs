@@ -154,7 +154,7 @@ fn line(known: &Reconciliation) -> String {
     format!("{scope} {} by {by}: {reason}\n  {end}\n", format_time(at.wall))
 }
 
-fn format_plan(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
+fn format_plan(plan: &ReconciliationPlan, terminal: &TerminalInfo) -> String {
     let mut text = String::new();
     if !plan.unheard.is_empty() {
         let regions = list(&plan.unheard);
@@ -187,7 +187,7 @@ fn format_plan(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
                 table.row(&[&format_time(*open_time), symbol, &what, trades, low, high, volume]);
             }
         }
-        text.push_str(&table.draw(facts));
+        text.push_str(&table.draw(terminal));
     }
     text.push_str(&format!(
         "to do it: cryptorun reconcile apply --tier {} --group {} --forks {} --reason \"…\"\n",

@@ -89,11 +89,11 @@ pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> CommandResul
 /// Returns the given reason, or prompts for one on a terminal. Fails if there is none.
 pub(crate) fn require_reason(
     given: Option<String>,
-    what: &str,
+    action: &str,
     context: &mut Context,
 ) -> Result<String, Failure> {
     let given = given.filter(|reason| !reason.trim().is_empty());
-    given.or_else(|| context.screen.prompt(&format!("why {what}?"))).ok_or_else(|| {
-        Failure::usage_hint(format!("{what} needs a reason"), "give a reason with --reason \"…\"")
+    given.or_else(|| context.screen.prompt(&format!("why {action}?"))).ok_or_else(|| {
+        Failure::usage_hint(format!("{action} needs a reason"), "give a reason with --reason \"…\"")
     })
 }

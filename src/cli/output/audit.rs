@@ -16,19 +16,19 @@ use cryptorun_view::terminal::TerminalInfo;
 use std::fmt::Display;
 
 /// Renders a page of entries and the end of the chain.
-pub fn page(page: &AuditPage, facts: &TerminalInfo) -> String {
+pub fn page(page: &AuditPage, terminal: &TerminalInfo) -> String {
     if page.entries.is_empty() {
         return format!("no entries here; the chain holds {}\n", page.end.seq);
     }
-    let mut text = entries(&page.entries, format_time, facts);
+    let mut text = entries(&page.entries, format_time, terminal);
     text.push_str(&format!("chain ends at {}, {}\n", page.end.seq, page.end.hash.short()));
     text
 }
 
 fn entries<'e>(
     entries: impl IntoIterator<Item = &'e AuditEntry>,
-    when: fn(WallTime) -> String,
-    facts: &TerminalInfo,
+    format_at: fn(WallTime) -> String,
+    terminal: &TerminalInfo,
 ) -> String {
     let mut table = Table::new(&["SEQ", "AT", "WHO", "ACTION", "SUBJECT"]).text_column("DETAIL");
     for entry in entries {
@@ -40,46 +40,46 @@ fn entries<'e>(
         };
         table.row(&[
             &entry.seq,
-            &when(entry.at.wall),
+            &format_at(entry.at.wall),
             &entry.actor,
             &Cell::toned(&entry.action, tone),
             &entry.subject,
             &detail,
         ]);
     }
-    table.draw(facts)
+    table.draw(terminal)
 }
 
 /// Renders the output of `audit who`.
-pub fn actor_history(acts: &ActorHistory, facts: &TerminalInfo) -> String {
-    let mut text = match acts.entries.is_empty() {
+pub fn actor_history(history: &ActorHistory, terminal: &TerminalInfo) -> String {
+    let mut text = match history.entries.is_empty() {
         true => String::new(),
-        false => entries(&acts.entries, format_time, facts),
+        false => entries(&history.entries, format_time, terminal),
     };
-    let (who, count) = (&acts.who, acts.entries.len());
-    let what = match (count, acts.refused) {
+    let (who, count) = (&history.who, history.entries.len());
+    let counts = match (count, history.refused) {
         (0, _) => "nothing".to_owned(),
         (1, 0) => "1 entry".to_owned(),
         (1, _) => "1 entry, refused".to_owned(),
         (n, 0) => format!("{n} entries"),
         (n, refused) => format!("{n} entries, {refused} of them refused"),
     };
-    let since = acts.since.map(|time| format!(" since {time}")).unwrap_or_default();
-    let until = acts.until.map(|time| format!(" until {time}")).unwrap_or_default();
+    let since = history.since.map(|time| format!(" since {time}")).unwrap_or_default();
+    let until = history.until.map(|time| format!(" until {time}")).unwrap_or_default();
     text.push_str(&format!(
-        "{who}{since}{until}: {what} · searched entries {} to {}, ending with {}\n",
-        acts.first,
-        acts.end.seq,
-        acts.end.hash.short()
+        "{who}{since}{until}: {counts} · searched entries {} to {}, ending with {}\n",
+        history.first,
+        history.end.seq,
+        history.end.hash.short()
     ));
     text
 }
 
 /// Renders the output of `audit report`.
-pub fn report(report: &PromotionAudit, facts: &TerminalInfo) -> String {
+pub fn report(report: &PromotionAudit, terminal: &TerminalInfo) -> String {
     let mut text = heading(report);
     text.push('\n');
-    text.push_str(&entries(&report.entries, |at| at.to_string(), facts));
+    text.push_str(&entries(&report.entries, |at| at.to_string(), terminal));
     text.push('\n');
     evidence(&mut text, &report.entries);
     if !report.phases.is_empty() {
@@ -97,7 +97,7 @@ pub fn report(report: &PromotionAudit, facts: &TerminalInfo) -> String {
     }
     text.push_str(&format!(
         "{}\nsearched entries {} to {}, ending with {}\n",
-        ending(report),
+        format_outcome(report),
         report.first,
         report.end.seq,
         report.end.hash.short()
@@ -142,8 +142,8 @@ fn heading(report: &PromotionAudit) -> String {
 fn append_record_details(text: &mut String, status: &PromotionStatus) {
     let p = &status.promotion;
     for record in &p.steps {
-        let when = record.started.map(|at| at.wall.to_string()).unwrap_or_default();
-        text.push_str(&format!("  {when:<26}{}\n", step(record)));
+        let format_at = record.started.map(|at| at.wall.to_string()).unwrap_or_default();
+        text.push_str(&format!("  {format_at:<26}{}\n", step(record)));
     }
     if !p.unsealed.is_empty() {
         field(text, "unsealed", list(&p.unsealed));
@@ -160,7 +160,7 @@ fn append_record_details(text: &mut String, status: &PromotionStatus) {
     }
 }
 
-fn ending(report: &PromotionAudit) -> String {
+fn format_outcome(report: &PromotionAudit) -> String {
     match (&report.record, &report.outcome, &report.why) {
         (Some(status), ..) => state(&status.promotion),
         (None, Some(outcome), Some(why)) => format!("{} {outcome}: {why}", report.promotion),
@@ -221,12 +221,12 @@ fn damage_report(file: &impl Display, damage: &DamagedLine) -> String {
 pub fn short_proof(
     proof: &ShortProof,
     signer: Option<&SpiffeId>,
-    wrong: Option<&str>,
-    facts: &TerminalInfo,
+    problem: Option<&str>,
+    terminal: &TerminalInfo,
 ) -> String {
-    let mut text = entries([&proof.entry], |at| at.to_string(), facts);
+    let mut text = entries([&proof.entry], |at| at.to_string(), terminal);
     let (seq, under) = (proof.entry.seq, &proof.under.checkpoint);
-    text.push_str(&match (wrong, signer) {
+    text.push_str(&match (problem, signer) {
         (None, Some(by)) => format!(
             "proven: entry {seq} is among the {} that {} of {} signed on {}\n",
             under.end.seq, by.id, by.region, under.at
@@ -237,11 +237,11 @@ pub fn short_proof(
 }
 
 /// Renders the result of `audit prove` for an export.
-pub fn proof(proof: &ExportProof, facts: &TerminalInfo) -> String {
+pub fn proof(proof: &ExportProof, terminal: &TerminalInfo) -> String {
     let (seq, file, head) = (proof.seq, proof.file.display(), proof.head);
     let mut text = match (&proof.entry, &proof.damage) {
         (_, Some(damage)) => damage_report(&file, damage),
-        (Some(entry), None) => entries([entry], |at| at.to_string(), facts),
+        (Some(entry), None) => entries([entry], |at| at.to_string(), terminal),
         (None, None) => String::new(),
     };
     text.push_str(&match (&proof.entry, proof.head_at) {

@@ -15,19 +15,22 @@ pub fn serialize_result<T: Serialize>(format: Format, value: &T) -> Result<Strin
             return Ok(text);
         }
         let text = serde_json::to_string_pretty(value).map_err(std::io::Error::other)?;
-        return Ok(escaped(&text, |c| format!("\\U{:08x}", u32::from(c))) + "\n");
+        return Ok(escape_serialized(&text, |c| format!("\\U{:08x}", u32::from(c))) + "\n");
     }
     let text = serde_json::to_string_pretty(value).map_err(std::io::Error::other)?;
-    Ok(escaped(&text, json_escape) + "\n")
+    Ok(escape_serialized(&text, json_escape) + "\n")
 }
 
 /// Serializes a value as a single line of JSON.
 pub fn json_line<T: Serialize>(value: &T) -> Result<String, Failure> {
-    Ok(escaped(&serde_json::to_string(value).map_err(std::io::Error::other)?, json_escape))
+    Ok(escape_serialized(
+        &serde_json::to_string(value).map_err(std::io::Error::other)?,
+        json_escape,
+    ))
 }
 
 /// Escapes control and invisible characters in serialized text, without changing its decoded value.
-fn escaped(text: &str, escape: impl Fn(char) -> String) -> String {
+fn escape_serialized(text: &str, escape: impl Fn(char) -> String) -> String {
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
         match text::is_hidden(c) {

@@ -7,7 +7,7 @@ use cryptorun_view::render::text::{format_time, list};
 use cryptorun_view::terminal::TerminalInfo;
 
 /// Renders the output of `notify list`.
-pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
+pub fn status(status: &NotifyStatus, terminal: &TerminalInfo) -> String {
     if status.drivers.is_empty() {
         return "no notifications are sent: `notify` in cluster.yaml names no driver\n".to_owned();
     }
@@ -25,7 +25,7 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
         let last = driver.last.as_ref().map_or("–".into(), last_delivery_cell);
         drivers.row(&[&driver.name, &driver.way, &driver.to, &after.join(", "), &last]);
     }
-    let mut text = drivers.draw(facts);
+    let mut text = drivers.draw(terminal);
     for call in &status.due {
         let why = call.failed.as_deref().unwrap_or("being notified");
         text.push_str(&format!(
@@ -46,7 +46,7 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
             ]);
         }
         text.push('\n');
-        text.push_str(&table.draw(facts));
+        text.push_str(&table.draw(terminal));
     }
     text
 }

@@ -92,9 +92,9 @@ impl Screen {
         if self.client_options.is_empty() {
             return text;
         }
-        COMMAND_GROUPS.iter().fold(text, |text, family| {
-            let line = format!("cryptorun {family} ");
-            text.replace(&line, &format!("cryptorun {family}{} ", self.client_options))
+        COMMAND_GROUPS.iter().fold(text, |text, group| {
+            let line = format!("cryptorun {group} ");
+            text.replace(&line, &format!("cryptorun {group}{} ", self.client_options))
         })
     }
 

@@ -117,7 +117,7 @@ fn intact_cluster() -> MockCluster {
 }
 
 /// Exports the sample log. Returns the temporary folder, the file's path and the command's output.
-async fn exported(options: &str) -> (tempfile::TempDir, String, CliOutput) {
+async fn export_sample(options: &str) -> (tempfile::TempDir, String, CliOutput) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.audit").display().to_string();
     let ran =
@@ -197,9 +197,9 @@ async fn audit_who_lists_actions_and_refusals() {
     ");
     let until = WallTime(NOW + 2_500);
     let line = format!("cryptorun audit who eve --until {until} -o json");
-    let acts: serde_json::Value = serde_json::from_str(&run(&cluster, &line).await.out).unwrap();
-    assert_eq!((&acts["refused"], &acts["entries"][0]["seq"]), (&1.into(), &4.into()));
-    assert_eq!(acts["entries"].as_array().unwrap().len(), 1);
+    let history: serde_json::Value = serde_json::from_str(&run(&cluster, &line).await.out).unwrap();
+    assert_eq!((&history["refused"], &history["entries"][0]["seq"]), (&1.into(), &4.into()));
+    assert_eq!(history["entries"].as_array().unwrap().len(), 1);
     let nothing = run(&cluster, &format!("cryptorun audit who ana --since {until}")).await;
     assert_snapshot!(nothing.out, @r"
     SEQ  AT                    WHO  ACTION   SUBJECT  DETAIL
@@ -250,7 +250,7 @@ async fn gaps_are_reported_and_available_entries_are_shown() {
 
 #[tokio::test]
 async fn export_verifies_and_proves_entries_offline() {
-    let (_folder, path, ran) = exported("").await;
+    let (_folder, path, ran) = export_sample("").await;
     let (entries, head) = sample_log();
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""), "{ran:?}");
     assert_snapshot!(ran.out.replace(&path, "FILE"), @r"
@@ -268,8 +268,8 @@ async fn export_verifies_and_proves_entries_offline() {
 
     let report = run_offline(&format!("cryptorun audit report P-3 --file {path}")).await;
     assert_eq!(report.out, run(&intact_cluster(), "cryptorun audit report P-3").await.out);
-    let acts = run_offline(&format!("cryptorun audit who eve --file {path}")).await;
-    assert_eq!(acts.out, run(&intact_cluster(), "cryptorun audit who eve").await.out);
+    let history = run_offline(&format!("cryptorun audit who eve --file {path}")).await;
+    assert_eq!(history.out, run(&intact_cluster(), "cryptorun audit who eve").await.out);
 
     let prove = async |seq: u64, head: Hash| {
         run_offline(&format!("cryptorun audit prove {seq} --file {path} --head {head}")).await
@@ -297,7 +297,7 @@ async fn export_verifies_and_proves_entries_offline() {
 
 #[tokio::test]
 async fn range_export_records_the_preceding_chain_position() {
-    let (_folder, path, ran) = exported(" --from 3 --to 12 -o json").await;
+    let (_folder, path, ran) = export_sample(" --from 3 --to 12 -o json").await;
     let (entries, _) = sample_log();
     let written: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
     assert_eq!((&written["first"], &written["last"]["seq"]), (&3.into(), &12.into()));
@@ -313,7 +313,7 @@ async fn range_export_records_the_preceding_chain_position() {
         (" --to 15", "no entries 1 to 15"),
         (" --from 5 --to 4", "no entries 5 to 4"),
     ] {
-        let (folder, _, ran) = exported(options).await;
+        let (folder, _, ran) = export_sample(options).await;
         assert!(ran.exit == Exit::Usage && ran.err.contains(expected_text), "{ran:?}");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left");
     }
@@ -321,7 +321,7 @@ async fn range_export_records_the_preceding_chain_position() {
 
 #[tokio::test]
 async fn export_never_overwrites_and_reports_missing_or_edited_entries() {
-    let (folder, path, _) = exported("").await;
+    let (folder, path, _) = export_sample("").await;
     let ran = run(&intact_cluster(), &format!("cryptorun audit export --out {path}")).await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.err.contains("already exists") && ran.err.contains("choose another name"));
@@ -344,8 +344,8 @@ async fn export_never_overwrites_and_reports_missing_or_edited_entries() {
     assert!(ran.exit == Exit::CheckFailed && ran.err.contains("entry 7 is edited"), "{ran:?}");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "only the first");
 
-    let facts = TerminalInfo { stderr_terminal: true, ..TerminalInfo::default() };
-    let ran = run_on(&intact_cluster(), &export, facts, "").await;
+    let terminal = TerminalInfo { stderr_terminal: true, ..TerminalInfo::default() };
+    let ran = run_on(&intact_cluster(), &export, terminal, "").await;
     assert_eq!(ran.err, "entry 5 of 1 to 14\nentry 10 of 1 to 14\nentry 14 of 1 to 14\n");
 }
 
@@ -367,7 +367,7 @@ fn is_valid_export(bytes: &[u8]) -> bool {
 
 #[tokio::test]
 async fn verify_detects_every_changed_byte_and_missing_line() {
-    let (folder, path, _) = exported("").await;
+    let (folder, path, _) = export_sample("").await;
     let good = std::fs::read(&path).unwrap();
     let bad = folder.path().join("bad.audit");
     let damaged = async |bytes: &[u8]| {
@@ -434,7 +434,7 @@ async fn verify_detects_every_changed_byte_and_missing_line() {
 
 #[tokio::test]
 async fn unreadable_export_is_not_reported_as_damaged() {
-    let (folder, path, _) = exported("").await;
+    let (folder, path, _) = export_sample("").await;
     let later = std::fs::read_to_string(&path).unwrap().replacen("\"format\":1", "\"format\":9", 1);
     let other = folder.path().join("later.audit");
     std::fs::write(&other, later).unwrap();

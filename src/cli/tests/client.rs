@@ -189,7 +189,7 @@ async fn unknown_outcome_is_reported_with_its_idempotency_key() {
 
 #[tokio::test]
 async fn refusals_keep_their_message_and_map_to_exit_codes() {
-    for (status, kind, exit, word) in [
+    for (status, kind, exit, prefix) in [
         (409, "not_the_holder", Exit::Refused, "refused"),
         (403, "not_allowed", Exit::Refused, "refused"),
         (400, "unknown_region", Exit::Usage, "error"),
@@ -200,6 +200,6 @@ async fn refusals_keep_their_message_and_map_to_exit_codes() {
             post(async move || problem_response(status, kind, "so and so")),
         );
         let ran = run(&MockCluster::of(router), FAILOVER_COMMAND).await;
-        assert_eq!((ran.exit, ran.err), (exit, format!("{word}: so and so\n")), "{kind}");
+        assert_eq!((ran.exit, ran.err), (exit, format!("{prefix}: so and so\n")), "{kind}");
     }
 }

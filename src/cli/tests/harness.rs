@@ -193,23 +193,23 @@ pub fn assert_contains(text: &str, part: &str) {
 pub async fn run_on(
     cluster: &MockCluster,
     line: &str,
-    facts: TerminalInfo,
+    terminal: TerminalInfo,
     input: &str,
 ) -> CliOutput {
     let client = cluster.client();
     let connect = move |args: &ClientArgs| Ok(client.clone().with_request(args.request.clone()));
-    run_with(&connect, line, facts, input).await
+    run_with(&connect, line, terminal, input).await
 }
 
 /// Like [`run_on`], but builds the client with `connect`.
 pub async fn run_with(
     connect: &(dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync),
     line: &str,
-    facts: TerminalInfo,
+    terminal: TerminalInfo,
     input: &str,
 ) -> CliOutput {
     let out = CapturedOutput::default();
-    let (exit, err) = run_to(connect, line, facts, input, Box::new(out.clone())).await;
+    let (exit, err) = run_to(connect, line, terminal, input, Box::new(out.clone())).await;
     CliOutput { exit, out: out.text(), err }
 }
 
@@ -217,7 +217,7 @@ pub async fn run_with(
 pub async fn run_to(
     connect: &(dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync),
     line: &str,
-    facts: TerminalInfo,
+    terminal: TerminalInfo,
     input: &str,
     out: Box<dyn Write + Send>,
 ) -> (Exit, String) {
@@ -226,7 +226,7 @@ pub async fn run_to(
     let ProgramCommand::Client(verb) = program.verb else { panic!("{line} is no client's verb") };
     let err = CapturedOutput::default();
     let input = Box::new(Cursor::new(input.to_owned()));
-    let screen = Screen::new(facts, out, Box::new(err.clone()), input);
+    let screen = Screen::new(terminal, out, Box::new(err.clone()), input);
     let exit = crate::dispatch(*verb, &host(), screen, connect).await;
     (exit, err.text())
 }

@@ -4,8 +4,8 @@ pub use super::fixtures::sessions;
 use super::fixtures::{
     self, done, dry_run, explanation, promotion, promotion_status, region_lost_status, status,
 };
-use super::reconcile::row;
 use super::harness::{CliOutput, MockCluster, Node, assert_contains, run, run_on, serve};
+use super::reconcile::row;
 use crate::output::screen::Screen;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
@@ -136,8 +136,8 @@ async fn misspelt_region_error_lists_known_regions() {
 async fn narrow_terminal_truncates_text_and_then_stacks_columns() {
     let cluster = cluster_with_status(status());
     let on = async |width| {
-        let facts = TerminalInfo { width: Some(width), ..TerminalInfo::default() };
-        run_on(&cluster, "cryptorun replication status --tier warm", facts, "").await.out
+        let terminal = TerminalInfo { width: Some(width), ..TerminalInfo::default() };
+        run_on(&cluster, "cryptorun replication status --tier warm", terminal, "").await.out
     };
     let narrow = on(106).await;
     assert!(narrow.lines().skip(3).all(|line| line.chars().count() <= 106), "{narrow}");
@@ -179,9 +179,9 @@ async fn narrow_terminal_truncates_text_and_then_stacks_columns() {
 
 #[tokio::test]
 async fn colour_is_used_only_on_a_terminal() {
-    let facts = TerminalInfo { colour: true, stdout_terminal: true, ..TerminalInfo::default() };
+    let terminal = TerminalInfo { colour: true, stdout_terminal: true, ..TerminalInfo::default() };
     let line = "cryptorun replication status";
-    let coloured = run_on(&cluster_with_status(region_lost_status()), line, facts, "").await.out;
+    let coloured = run_on(&cluster_with_status(region_lost_status()), line, terminal, "").await.out;
     assert_contains(&coloured, "\x1b[1;31mLOST us-east-1\x1b[0m");
     let plain = out(&cluster_with_status(region_lost_status()), line).await;
     assert!(!plain.contains('\x1b'));

@@ -320,7 +320,7 @@ fn parse_envelope_data<'a, T: Deserialize<'a>>(
     envelope: &Envelope<'a>,
 ) -> Result<(bool, T), DecodeError> {
     let Some(raw) = envelope.data else {
-        return Err(DecodeError::Field { channel, symbol: None, what: "data" });
+        return Err(DecodeError::Field { channel, symbol: None, field: "data" });
     };
     let snapshot = is_snapshot(channel, envelope.kind.as_deref())?;
     let data = serde_json::from_str(raw.get());
@@ -331,10 +331,10 @@ fn is_snapshot(channel: Channel, kind: Option<&str>) -> Result<bool, DecodeError
     match kind {
         Some("snapshot") => Ok(true),
         Some("update") => Ok(false),
-        _ => Err(DecodeError::Field { channel, symbol: None, what: "type" }),
+        _ => Err(DecodeError::Field { channel, symbol: None, field: "type" }),
     }
 }
 
 fn symbol_of(channel: Channel, text: &str) -> Result<Symbol, DecodeError> {
-    Symbol::parse_exact(text).or(Err(DecodeError::Field { channel, symbol: None, what: "symbol" }))
+    Symbol::parse_exact(text).or(Err(DecodeError::Field { channel, symbol: None, field: "symbol" }))
 }

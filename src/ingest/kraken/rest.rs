@@ -114,17 +114,19 @@ pub(super) fn decode_trades(
 ) -> Result<TradePage, DecodeError> {
     let channel = Channel::Trade;
     let shape = |source| DecodeError::Shape { channel, source };
-    let field =
-        |what| DecodeError::Field { channel, symbol: Some(instrument.symbol.clone()), what };
+    let malformed =
+        |field| DecodeError::Field { channel, symbol: Some(instrument.symbol.clone()), field };
 
     let result = result_of(channel, body)?;
-    let rows = result.iter().find(|(key, _)| *key != "last").ok_or_else(|| field("trades"))?.1;
+    let rows = result.iter().find(|(key, _)| *key != "last").ok_or_else(|| malformed("trades"))?.1;
     let rows: Vec<&RawValue> = serde_json::from_str(rows.get()).map_err(shape)?;
     let page = TradePage::read(&rows, PAGE_SIZE, |row| trade(instrument, &read(channel, row)?));
 
     let cursor = match result.get("last") {
         // `last` is usually a JSON string, but a number in some responses.
-        Some(raw) => raw.get().trim_matches('"').parse::<u64>().map_err(|_| field("last"))? / 1_000,
+        Some(raw) => {
+            raw.get().trim_matches('"').parse::<u64>().map_err(|_| malformed("last"))? / 1_000
+        }
         None => 0,
     };
     // A full page may be followed by another; a short page is the current end of the list.
@@ -145,12 +147,12 @@ fn trade(instrument: &Instrument, row: &Row<'_>) -> Result<Trade, DecodeError> {
 
 pub(super) fn decode_instrument(symbol: &Symbol, body: &[u8]) -> Result<Instrument, DecodeError> {
     let channel = Channel::Instrument;
-    let field = |what| DecodeError::Field { channel, symbol: Some(symbol.clone()), what };
+    let malformed = |field| DecodeError::Field { channel, symbol: Some(symbol.clone()), field };
     let result = result_of(channel, body)?;
-    let raw = result.values().next().ok_or_else(|| field("pair"))?;
+    let raw = result.values().next().ok_or_else(|| malformed("pair"))?;
     let row: PairRow<'_> =
         serde_json::from_str(raw.get()).map_err(|source| DecodeError::Shape { channel, source })?;
-    row.instrument(symbol.clone()).ok_or_else(|| field("decimals"))
+    row.instrument(symbol.clone()).ok_or_else(|| malformed("decimals"))
 }
 
 /// Decodes the list of pairs, skipping those without a valid `wsname` or precision.
@@ -180,7 +182,7 @@ fn result_of(channel: Channel, body: &[u8]) -> Result<BTreeMap<String, &RawValue
             Ok(result)
         }
         (None, Some(warning)) => Err(DecodeError::ErrorResponse { reason: short(warning) }),
-        (None, None) => Err(DecodeError::Field { channel, symbol: None, what: "result" }),
+        (None, None) => Err(DecodeError::Field { channel, symbol: None, field: "result" }),
     }
 }
 

@@ -23,9 +23,9 @@ pub struct V1BookFrame {
 #[derive(Deserialize)]
 struct BookPayload {
     #[serde(rename = "as")]
-    asks_all: Option<Vec<Vec<String>>>,
+    snapshot_asks: Option<Vec<Vec<String>>>,
     #[serde(rename = "bs")]
-    bids_all: Option<Vec<Vec<String>>>,
+    snapshot_bids: Option<Vec<Vec<String>>>,
     a: Option<Vec<Vec<String>>>,
     b: Option<Vec<Vec<String>>>,
     c: Option<String>,
@@ -44,11 +44,11 @@ impl V1BookFrame {
         let mut book = Self { pair, ..Self::default() };
         for part in parts {
             let part: BookPayload = serde_json::from_str(part.get()).ok()?;
-            book.snapshot |= part.asks_all.is_some() || part.bids_all.is_some();
-            for levels in [part.asks_all, part.a].into_iter().flatten() {
+            book.snapshot |= part.snapshot_asks.is_some() || part.snapshot_bids.is_some();
+            for levels in [part.snapshot_asks, part.a].into_iter().flatten() {
                 book.asks.extend(texts(levels)?);
             }
-            for levels in [part.bids_all, part.b].into_iter().flatten() {
+            for levels in [part.snapshot_bids, part.b].into_iter().flatten() {
                 book.bids.extend(texts(levels)?);
             }
             if let Some(text) = part.c {

@@ -180,7 +180,7 @@ impl VerifiedBook {
             self.levels.truncated_at(self.rest_levels);
         }
         (self.last_update_id, self.may_overlap_snapshot) =
-            (snapshot.update_range.map(|place| place.last), true);
+            (snapshot.update_range.map(|range| range.last), true);
         (self.snapshot, self.fetch_failures) = (Snapshot::NotNeeded, 0);
         while let Some(change) = self.buffered_updates.pop_front() {
             if !self.apply(&change) {
@@ -193,13 +193,13 @@ impl VerifiedBook {
 
     /// Applies an update unless the book already includes it. Returns false if earlier updates are missing.
     fn apply(&mut self, change: &BookMessage) -> bool {
-        if let (Some(at), Some(place)) = (self.last_update_id, change.update_range) {
-            let is_next = place.after == at
-                || (self.may_overlap_snapshot && place.after < at && place.last > at);
+        if let (Some(at), Some(range)) = (self.last_update_id, change.update_range) {
+            let is_next = range.after == at
+                || (self.may_overlap_snapshot && range.after < at && range.last > at);
             if !is_next {
-                return place.last <= at;
+                return range.last <= at;
             }
-            (self.last_update_id, self.may_overlap_snapshot) = (Some(place.last), false);
+            (self.last_update_id, self.may_overlap_snapshot) = (Some(range.last), false);
         }
         self.levels.apply(&change.bids, &change.asks);
         true
@@ -300,7 +300,7 @@ impl Stream {
             book.fetch_failures = book.fetch_failures.saturating_add(1);
             return false;
         };
-        let last = snapshot.update_range.map(|place| place.last);
+        let last = snapshot.update_range.map(|range| range.last);
         let is_ahead = book.is_valid() && last > book.last_update_id;
         // A snapshot older than the buffered updates cannot be caught up, so keep the current book and retry.
         let oldest = book.buffered_updates.front().and_then(|it| it.update_range);

@@ -188,7 +188,7 @@ impl Stream {
             None => last.at_us.saturating_add(HISTORY_MIN_US) < to_us,
         });
         if is_current && page.unreadable == 0 && self.renumbering.is_none() {
-            self.prove(to_us, out);
+            self.confirm_up_to(to_us, out);
         }
         self.move_watermark_to(now, to_us, out);
         let confirmation = &mut self.confirmation;
@@ -233,11 +233,11 @@ impl Stream {
         let is_known = !(self.is_suspended() && self.lacks_final_proof());
         if is_known && to_us >= self.confirmed_to_us.saturating_add(HALTED_STEP_US) {
             self.halted_after = self.sequence.last().map(|last| last.id);
-            self.prove(to_us, out);
+            self.confirm_up_to(to_us, out);
         }
     }
 
-    fn prove(&mut self, to_us: u64, out: &mut Actions) {
+    fn confirm_up_to(&mut self, to_us: u64, out: &mut Actions) {
         if to_us > self.confirmed_to_us {
             self.confirmed_to_us = to_us;
             let last_id = self.sequence.last().map(|last| last.id);

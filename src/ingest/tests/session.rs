@@ -203,7 +203,7 @@ impl MockVenue {
 
     /// Returns the next event that is not a watermark, waiting up to ten minutes on the paused clock.
     async fn next_non_watermark(&mut self) -> FeedEvent {
-        let news = async {
+        let next_event = async {
             loop {
                 match self.event().await {
                     FeedEvent::Watermark { .. } => {}
@@ -211,7 +211,7 @@ impl MockVenue {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(600), news)
+        tokio::time::timeout(Duration::from_secs(600), next_event)
             .await
             .expect("an event within ten minutes")
     }
@@ -630,7 +630,7 @@ async fn reconnect_does_not_count_as_market_data() {
     let first_data_at = venue.wait_until_live().await.last_data;
     assert!(first_data_at.is_some());
     connection.wait_for_close().await;
-    let _line = venue.accept_live().await;
+    let _connection = venue.accept_live().await;
     let again = venue
         .wait_for_report(|report| report.phase == ConnectionPhase::Live && report.connections == 2)
         .await;

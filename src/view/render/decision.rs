@@ -16,7 +16,7 @@ pub fn predicates(predicates: &[Predicate]) -> String {
     for p in predicates {
         let line = format!(
             "  {} {:names$}  {:values$}  {:thresholds$}  {}",
-            sign(p),
+            verdict_mark(p),
             p.name,
             value(p),
             threshold(p),
@@ -28,7 +28,7 @@ pub fn predicates(predicates: &[Predicate]) -> String {
     text
 }
 
-fn sign(p: &Predicate) -> char {
+fn verdict_mark(p: &Predicate) -> char {
     match (p.verdict, p.hard) {
         (Verdict::Yes, _) => '✓',
         (Verdict::No, true) => '✗',
@@ -198,15 +198,18 @@ pub fn simulation(found: &Simulation) -> String {
 
 /// Renders the promotions that the controller would have requested. Marks with `+` those that a non-empty `before`
 /// lacks.
-fn format_requests(what: &str, found: &[SimulatedAsk], before: &[SimulatedAsk]) -> String {
+fn format_requests(heading: &str, found: &[SimulatedAsk], before: &[SimulatedAsk]) -> String {
     let unnecessary = found.iter().filter(|ask| ask.was_unnecessary()).count();
     let mut text = match found.len() {
-        0 => format!("\n{what}: nothing\n"),
-        count => format!("\n{what}: {count}, {unnecessary} of them while the holder came back\n"),
+        0 => format!("\n{heading}: nothing\n"),
+        count => {
+            format!("\n{heading}: {count}, {unnecessary} of them while the holder came back\n")
+        }
     };
     for ask in found {
-        let sign = if before.is_empty() || contains_equivalent(before, ask) { ' ' } else { '+' };
-        text.push_str(&format!("  {sign} {}\n", format_request(ask)));
+        let verdict_mark =
+            if before.is_empty() || contains_equivalent(before, ask) { ' ' } else { '+' };
+        text.push_str(&format!("  {verdict_mark} {}\n", format_request(ask)));
     }
     text
 }

@@ -10,12 +10,12 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Status;
 
 /// Renders each incident, followed by the missed targets and to-do steps that no incident explains.
-pub fn summary(status: &Status, facts: &TerminalInfo) -> String {
+pub fn summary(status: &Status, terminal: &TerminalInfo) -> String {
     let mut lines = Vec::new();
     for it in &status.incidents {
         let since =
             (it.lasting > Millis::ZERO).then(|| format!(" (since {})", format_time(it.since)));
-        lines.push(colourize(&it.headline, tone(it), facts) + &since.unwrap_or_default());
+        lines.push(colourize(&it.headline, tone(it), terminal) + &since.unwrap_or_default());
         lines.push(format!("  {}", it.effect));
         let command = it.command.as_ref().map(|command| format!(": {command}"));
         lines.push(format!("  YOU: {}{}", it.action, command.unwrap_or_default()));
@@ -23,7 +23,7 @@ pub fn summary(status: &Status, facts: &TerminalInfo) -> String {
     let missed_targets = missed_targets_except(status, &status.incidents);
     lines.extend(
         (!missed_targets.is_empty())
-            .then(|| colourize(&missed_targets.join("; "), Tone::Warn, facts)),
+            .then(|| colourize(&missed_targets.join("; "), Tone::Warn, terminal)),
     );
     lines.extend(other_steps(status).map(|line| format!("YOU: {line}")));
     lines.join("\n") + "\n"

@@ -10,7 +10,7 @@ use cryptorun_core::model::users::more_people;
 use cryptorun_core::wire::PromotionStatus;
 
 /// Renders the list of promotions for `replication history`.
-pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
+pub fn table(promotions: &[PromotionStatus], terminal: &TerminalInfo) -> String {
     let mut table = Table::new(&[
         "ID",
         "ASKED",
@@ -39,7 +39,7 @@ pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
             &reason(p),
         ]);
     }
-    table.draw(facts)
+    table.draw(terminal)
 }
 
 /// Explains why this kind was chosen for a request that specified none.
@@ -53,7 +53,7 @@ pub fn kind_explanation(kind: Kind) -> String {
 }
 
 /// Renders the promotions that await approval, with the commands to approve them.
-pub fn pending_table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
+pub fn pending_table(promotions: &[PromotionStatus], terminal: &TerminalInfo) -> String {
     let mut table =
         Table::new(&["ID", "KIND", "SCOPE", "FROM", "TO", "BY", "MISSING", "LOSS", "EXPIRES"])
             .text_column("REASON");
@@ -71,7 +71,7 @@ pub fn pending_table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> St
             &reason(p),
         ]);
     }
-    let mut text = table.draw(facts);
+    let mut text = table.draw(terminal);
     for status in promotions {
         text.push_str(&format!("approve with: {}\n", approve_line(status)));
     }

@@ -16,11 +16,11 @@ use cryptorun_core::wire::{Consistency, ForkStatus, ReadAt, ScopeStatus, SinkSta
 use std::collections::BTreeSet;
 
 /// Renders all scopes, or the columns of one region.
-pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) -> String {
+pub fn status(status: &Status, only: Option<&RegionName>, terminal: &TerminalInfo) -> String {
     let mut text = read_at(&status.at);
     text.push_str(&match status.incidents.is_empty() {
-        true => health_summary(status, facts),
-        false => incident::summary(status, facts),
+        true => health_summary(status, terminal),
+        false => incident::summary(status, terminal),
     });
     text.push('\n');
     if status.scopes.is_empty() {
@@ -31,18 +31,18 @@ pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) 
         None => overview(&status.scopes),
         Some(region) => of_region(&status.scopes, region),
     };
-    text.push_str(&table.draw(facts));
+    text.push_str(&table.draw(terminal));
     text.push_str(&notes(status));
     text
 }
 
 /// Renders the symptoms behind the incidents. Multiple symptoms are only counted, unless `all` is set.
-pub fn symptoms(status: &Status, all: bool, facts: &TerminalInfo) -> String {
+pub fn symptoms(status: &Status, all: bool, terminal: &TerminalInfo) -> String {
     match visible_diagnoses(status).count() {
         _ if status.incidents.is_empty() => String::new(),
         count if count > 1 && !all => format!("\n{count} symptoms: cryptorun status --symptoms\n"),
         0 if !all => String::new(),
-        _ => format!("\n{}", health_summary(status, facts)),
+        _ => format!("\n{}", health_summary(status, terminal)),
     }
 }
 
@@ -72,18 +72,18 @@ pub fn read_at(at: &ReadAt) -> String {
 }
 
 /// Renders the current problems and the operator's next steps.
-fn health_summary(status: &Status, facts: &TerminalInfo) -> String {
-    let mut wrong: Vec<String> =
-        visible_diagnoses(status).map(|found| diagnosis(found, status.at.wall, facts)).collect();
-    if let Some(figures) = joined(missed_targets(status)) {
-        wrong.push(colourize(&figures, Tone::Warn, facts));
+fn health_summary(status: &Status, terminal: &TerminalInfo) -> String {
+    let mut issues: Vec<String> =
+        visible_diagnoses(status).map(|found| diagnosis(found, status.at.wall, terminal)).collect();
+    if let Some(targets) = joined(missed_targets(status)) {
+        issues.push(colourize(&targets, Tone::Warn, terminal));
     }
-    let calm = wrong.is_empty();
+    let is_all_clear = issues.is_empty();
     let mut todo = status.todo.iter();
     // `todo` can be empty despite problems: missed targets have no entry, and older nodes send fewer entries.
     let otherwise = if is_healthy(status) { "nothing to do" } else { "for details: cryptorun slo" };
     let first = todo.next().map_or(otherwise, String::as_str);
-    let mut lines = if calm { vec!["all within target".to_owned()] } else { wrong };
+    let mut lines = if is_all_clear { vec!["all within target".to_owned()] } else { issues };
     lines[0].push_str(&format!(" · YOU: {first}"));
     lines.extend(todo.map(|line| format!("YOU: {line}")));
     lines.join("\n") + "\n"
@@ -95,14 +95,14 @@ pub fn visible_diagnoses(status: &Status) -> impl Iterator<Item = &Diagnosis> {
 }
 
 /// Renders a diagnosis in one line.
-pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> String {
+pub fn diagnosis(found: &Diagnosis, now: WallTime, terminal: &TerminalInfo) -> String {
     let Cell { text, tone } = title(found);
-    format!("{} {}", colourize(&text, tone, facts), circumstances(found, now))
+    format!("{} {}", colourize(&text, tone, terminal), circumstances(found, now))
 }
 
 /// Names a diagnosis, such as `LOST us-east-1`.
 pub fn title(found: &Diagnosis) -> Cell {
-    let what = match &found.class {
+    let label = match &found.class {
         Class::RegionLost { region } if found.severity == Severity::Info => {
             format!("down {region}")
         }
@@ -118,7 +118,7 @@ pub fn title(found: &Diagnosis) -> Cell {
         Severity::Page | Severity::Ticket => Tone::Warn,
         Severity::Info => Tone::Plain,
     };
-    Cell::toned(what, tone)
+    Cell::toned(label, tone)
 }
 
 /// Returns a diagnosis' start and evidence.
@@ -147,20 +147,20 @@ pub fn missed_targets(status: &Status) -> Vec<String> {
 pub fn missed_targets_except(status: &Status, incidents: &[ActiveIncident]) -> Vec<String> {
     let is_faulty =
         |region: &RegionName| incidents.iter().any(|it| it.region.as_ref() == Some(region));
-    let mut past = Vec::new();
+    let mut missed = Vec::new();
     let is_explained = |scope| incidents.iter().any(|it| it.scopes.contains(scope));
     for scope in status.scopes.iter().filter(|it| !is_explained(&it.scope)) {
         match &scope.phase {
             Phase::Vacant if scope.job => {}
-            Phase::Vacant => past.push(format!("{} is vacant", scope.scope)),
-            Phase::Degraded { why } => past.push(format!("{} is degraded: {why}", scope.scope)),
+            Phase::Vacant => missed.push(format!("{} is vacant", scope.scope)),
+            Phase::Degraded { why } => missed.push(format!("{} is degraded: {why}", scope.scope)),
             Phase::Active | Phase::Draining | Phase::Sealing => {}
         }
         for (region, sink) in
             scope.regions.iter().filter(|(region, s)| s.level != Level::Ok && !is_faulty(region))
         {
             let (name, level) = (&scope.scope, sink.level);
-            past.push(match sink.reported {
+            missed.push(match sink.reported {
                 _ if name.is_application() => format!("{name} in {region}: {}", candidate(sink)),
                 None => format!("{name} in {region} {}", copy(scope, sink).text),
                 Some(_) => {
@@ -173,12 +173,12 @@ pub fn missed_targets_except(status: &Status, incidents: &[ActiveIncident]) -> V
     let is_of_nodes =
         |it: &ActiveIncident| it.region.is_some() || it.symptoms.contains(&Class::IsolatedSelf);
     if status.at.voters_up < status.at.voters && !incidents.iter().any(is_of_nodes) {
-        past.push(format!("{} of {} voters respond", status.at.voters_up, status.at.voters));
+        missed.push(format!("{} of {} voters respond", status.at.voters_up, status.at.voters));
     }
     if !status.expiring.is_empty() {
-        past.push("certificate renewal is due".to_owned());
+        missed.push("certificate renewal is due".to_owned());
     }
-    past
+    missed
 }
 
 fn joined(phrases: Vec<String>) -> Option<String> {

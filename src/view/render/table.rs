@@ -101,16 +101,16 @@ impl Table {
     }
 
     /// Renders the table, with a newline after each line.
-    pub fn draw(&self, facts: &TerminalInfo) -> String {
-        let mut widths: Vec<usize> = self.titles.iter().map(|t| length(t)).collect();
+    pub fn draw(&self, terminal: &TerminalInfo) -> String {
+        let mut widths: Vec<usize> = self.titles.iter().map(|t| char_count(t)).collect();
         for row in &self.rows {
             for (width, cell) in widths.iter_mut().zip(row) {
-                *width = (*width).max(length(&cell.text));
+                *width = (*width).max(char_count(&cell.text));
             }
         }
-        let room = facts.width.unwrap_or(usize::MAX);
+        let room = terminal.width.unwrap_or(usize::MAX);
         if !self.fit(&mut widths, room) {
-            return self.blocks(facts);
+            return self.blocks(terminal);
         }
         let mut text = String::new();
         let titles: Vec<Cell> = self.titles.iter().map(Cell::from).collect();
@@ -120,8 +120,8 @@ impl Table {
             for (cell, &width) in row.iter().zip(&widths) {
                 line.extend(std::iter::repeat_n(' ', pending));
                 let shown = shorten(&cell.text, width);
-                pending = width - length(&shown) + COLUMN_GAP;
-                line.push_str(&colourize(&shown, cell.tone, facts));
+                pending = width - char_count(&shown) + COLUMN_GAP;
+                line.push_str(&colourize(&shown, cell.tone, terminal));
             }
             text.push_str(line.trim_end());
             text.push('\n');
@@ -145,16 +145,16 @@ impl Table {
         }
     }
 
-    fn blocks(&self, facts: &TerminalInfo) -> String {
-        let title = self.titles.iter().map(|t| length(t)).max().unwrap_or(0);
+    fn blocks(&self, terminal: &TerminalInfo) -> String {
+        let title = self.titles.iter().map(|t| char_count(t)).max().unwrap_or(0);
         let mut text = String::new();
         for (n, row) in self.rows.iter().enumerate() {
             if n > 0 {
                 text.push('\n');
             }
             for (name, cell) in self.titles.iter().zip(row).filter(|(_, c)| !c.text.is_empty()) {
-                let pad = " ".repeat(title - length(name) + COLUMN_GAP);
-                let shown = colourize(&cell.text, cell.tone, facts);
+                let pad = " ".repeat(title - char_count(name) + COLUMN_GAP);
+                let shown = colourize(&cell.text, cell.tone, terminal);
                 text.push_str(&format!("{name}{pad}{shown}\n"));
             }
         }
@@ -162,12 +162,12 @@ impl Table {
     }
 }
 
-fn length(text: &str) -> usize {
+fn char_count(text: &str) -> usize {
     text.chars().count()
 }
 
 fn shorten(text: &str, width: usize) -> String {
-    if length(text) <= width {
+    if char_count(text) <= width {
         return text.to_owned();
     }
     let mut short: String = text.chars().take(width.saturating_sub(1)).collect();
@@ -176,8 +176,8 @@ fn shorten(text: &str, width: usize) -> String {
 }
 
 /// Wraps text in its tone's colour, if colour is enabled.
-pub fn colourize(text: &str, tone: Tone, facts: &TerminalInfo) -> String {
-    match (facts.colour, tone) {
+pub fn colourize(text: &str, tone: Tone, terminal: &TerminalInfo) -> String {
+    match (terminal.colour, tone) {
         (true, Tone::Warn) => format!("\x1b{WARN}{text}\x1b{PLAIN}"),
         (true, Tone::Bad) => format!("\x1b{BAD}{text}\x1b{PLAIN}"),
         _ => text.to_owned(),

@@ -101,17 +101,17 @@ fn verify_proof(
     format: Format,
     screen: &mut Screen,
 ) -> CommandResult {
-    let wrong = match proof.verify_inclusion() {
+    let problem = match proof.verify_inclusion() {
         _ if proof.entry.seq != seq => Some(format!("it is of entry {}", proof.entry.seq)),
         Err(why) => Some(why.to_owned()),
         Ok(()) => None,
     };
     let signer = signer(&proof.under, ca)?;
-    let wrong = wrong.or_else(|| signer.as_ref().err().map(ToString::to_string));
+    let problem = problem.or_else(|| signer.as_ref().err().map(ToString::to_string));
     show(format, screen, proof, |proof, screen| {
-        render::short_proof(proof, signer.ok().as_ref(), wrong.as_deref(), &screen.terminal)
+        render::short_proof(proof, signer.ok().as_ref(), problem.as_deref(), &screen.terminal)
     })?;
-    Ok(if wrong.is_none() { Exit::Done } else { Exit::CheckFailed })
+    Ok(if problem.is_none() { Exit::Done } else { Exit::CheckFailed })
 }
 
 /// Verifies a checkpoint's signature against the CAs in `ca` and returns the signing node.

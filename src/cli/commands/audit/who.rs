@@ -71,8 +71,8 @@ pub async fn run(args: Who, context: &mut Context) -> CommandResult {
     if found.entries.is_empty() && found.gaps.is_empty() {
         ensure_known_user(&args, context).await?;
     }
-    let acts = args.into_history(found);
-    print(&acts, context.format, &mut context.screen)
+    let history = args.into_history(found);
+    print(&history, context.format, &mut context.screen)
 }
 
 /// Parses an identity, given as the audit log writes it or as a SPIFFE id.
@@ -125,11 +125,13 @@ pub fn offline(args: Who, format: Format, screen: &mut Screen) -> CommandResult 
             format!("{} has no entries; known identities: {}", args.who, known.join(", "));
         return Err(Failure::usage(message));
     }
-    let acts = args.into_history(found);
-    print(&acts, format, screen)
+    let history = args.into_history(found);
+    print(&history, format, screen)
 }
 
-fn print(acts: &ActorHistory, format: Format, screen: &mut Screen) -> CommandResult {
-    show(format, screen, acts, |acts, screen| render::actor_history(acts, &screen.terminal))?;
-    Ok(if report_gaps(&acts.gaps, screen) { Exit::CheckFailed } else { Exit::Done })
+fn print(history: &ActorHistory, format: Format, screen: &mut Screen) -> CommandResult {
+    show(format, screen, history, |history, screen| {
+        render::actor_history(history, &screen.terminal)
+    })?;
+    Ok(if report_gaps(&history.gaps, screen) { Exit::CheckFailed } else { Exit::Done })
 }

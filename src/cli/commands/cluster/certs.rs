@@ -227,7 +227,7 @@ fn missing_crl_finding(
     })
 }
 
-fn text(report: &CertReport, facts: &TerminalInfo) -> String {
+fn text(report: &CertReport, terminal: &TerminalInfo) -> String {
     let reported = report.processes.iter().filter(|process| process.credentials.is_some()).count();
     let mut authorities =
         Table::new(&["AUTHORITY", "UNTIL", "TRUSTED BY", "PRESENTED BY"]).text_column("NAME");
@@ -262,7 +262,7 @@ fn text(report: &CertReport, facts: &TerminalInfo) -> String {
             &one.cause.clone().unwrap_or_default(),
         ]);
     }
-    let mut text = format!("{}\n{}", authorities.draw(facts), processes.draw(facts));
+    let mut text = format!("{}\n{}", authorities.draw(terminal), processes.draw(terminal));
     for finding in &report.findings {
         text.push_str(&format!("! {finding}\n"));
     }

@@ -57,20 +57,20 @@ async fn wait_until_healthy(timeout: Duration, context: &mut Context) -> Command
     context.screen.print_stderr("waiting for the workers");
     let (begun, mut healthy_polls) = (Instant::now(), 0);
     loop {
-        let wrong = match context.client.get::<Status>("/v1/status").await {
+        let issues = match context.client.get::<Status>("/v1/status").await {
             Ok(status) => problems(&status),
             Err(failure @ Failure::Unreachable { .. }) => vec![failure.to_string()],
             Err(failure) => return Err(failure),
         };
-        healthy_polls = if wrong.is_empty() { healthy_polls + 1 } else { 0 };
+        healthy_polls = if issues.is_empty() { healthy_polls + 1 } else { 0 };
         if healthy_polls == HEALTHY_POLLS {
             context.screen.print_stderr("every scope is held and replicated");
             return Ok(Exit::Done);
         }
-        if !wrong.is_empty() && begun.elapsed() >= timeout {
+        if !issues.is_empty() && begun.elapsed() >= timeout {
             context.screen.print_stderr(format_args!(
                 "not ready yet: {}\nnext: cryptorun doctor",
-                wrong.join("; ")
+                issues.join("; ")
             ));
             return Ok(Exit::Pending);
         }

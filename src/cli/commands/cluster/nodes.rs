@@ -33,7 +33,7 @@ fn describe_problem(node: &NodeSeen) -> Option<String> {
 }
 
 /// Renders the node table, which `cluster upgrade` also shows.
-pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
+pub fn table(nodes: &[NodeSeen], terminal: &TerminalInfo) -> String {
     let mut table =
         Table::new(&["NODE", "REGION", "PROGRAM", "VERSIONS", "APPLIED", "STATE", "DISK"])
             .text_column("CAUSE");
@@ -56,5 +56,5 @@ pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
             &describe_problem(node).unwrap_or_default(),
         ]);
     }
-    table.draw(facts)
+    table.draw(terminal)
 }

@@ -116,7 +116,7 @@ fn explain(best: &NodeStatus) -> String {
     )
 }
 
-fn table(statuses: &[EndpointStatus], facts: &TerminalInfo) -> String {
+fn table(statuses: &[EndpointStatus], terminal: &TerminalInfo) -> String {
     let mut table =
         Table::new(&["ENDPOINT", "NODE", "REGION", "APPLIED", "LAST IN LOG", "WITHOUT QUORUM"])
             .text_column("CAUSE");
@@ -133,7 +133,7 @@ fn table(statuses: &[EndpointStatus], facts: &TerminalInfo) -> String {
             &one.cause.clone().unwrap_or_default(),
         ]);
     }
-    table.draw(facts)
+    table.draw(terminal)
 }
 
 #[cfg(test)]

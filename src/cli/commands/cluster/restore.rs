@@ -113,16 +113,16 @@ fn parts(audit: Vec<AuditEntry>, records: Vec<String>) -> Vec<Part> {
 }
 
 fn parse_node_address(text: &str) -> Result<NodeAddress, Failure> {
-    let wrong = || {
+    let invalid = || {
         Failure::usage(format!(
             "'{text}' is not REGION=N,RAFT,API, as us-west-2=4,10.0.0.4:7401,10.0.0.4:7400"
         ))
     };
-    let (region, rest) = text.split_once('=').ok_or_else(wrong)?;
-    let [node, raft, api] = rest.split(',').collect::<Vec<_>>()[..] else { return Err(wrong()) };
+    let (region, rest) = text.split_once('=').ok_or_else(invalid)?;
+    let [node, raft, api] = rest.split(',').collect::<Vec<_>>()[..] else { return Err(invalid()) };
     Ok(NodeAddress {
         region: cryptorun_view::args::region(region)?,
-        node: node.parse().map_err(|_| wrong())?,
+        node: node.parse().map_err(|_| invalid())?,
         raft: raft.to_owned(),
         api: api.to_owned(),
     })

@@ -30,7 +30,7 @@ pub async fn run(args: Status, context: &mut Context) -> CommandResult {
     Ok(if args.check && !is_healthy { Exit::CheckFailed } else { Exit::Done })
 }
 
-fn table(status: &ClusterStatus, facts: &TerminalInfo) -> String {
+fn table(status: &ClusterStatus, terminal: &TerminalInfo) -> String {
     let mut text = read_at(&status.at);
     let profile = status
         .timing
@@ -59,5 +59,5 @@ fn table(status: &ClusterStatus, facts: &TerminalInfo) -> String {
             &member.answered.map_or(NONE.to_owned(), |ago| format!("{ago} ago")),
         ]);
     }
-    text + &table.draw(facts)
+    text + &table.draw(terminal)
 }

@@ -45,16 +45,16 @@ pub async fn revert(args: Revert, context: &mut Context) -> CommandResult {
         })
     };
     let import = find(context).await?;
-    let what = format!(
+    let description = format!(
         "the {} trades that {} imported from {}",
         import.rows.values().sum::<u64>(),
         import.by,
         import.name
     );
     if !args.yes && !context.screen.terminal.interactive {
-        return Err(Failure::usage(format!("removing {what} in a script needs --yes")));
+        return Err(Failure::usage(format!("removing {description} in a script needs --yes")));
     }
-    if !args.yes && !context.screen.confirm(&format!("remove {what}?")) {
+    if !args.yes && !context.screen.confirm(&format!("remove {description}?")) {
         context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Done);
     }

@@ -28,13 +28,13 @@ pub async fn run(args: Rollback, context: &mut Context) -> CommandResult {
     let mut versions: BTreeMap<String, u64> =
         worker.ask(&format!("{path}&dry_run=true"), &()).await?;
     if !versions.is_empty() {
-        let what = describe(&versions);
+        let description = describe(&versions);
         if !args.yes && !context.screen.terminal.interactive {
             let hint = "another region's newer state makes this unnecessary: cryptorun data checks";
-            let message = format!("discarding {what} in a script needs --yes");
+            let message = format!("discarding {description} in a script needs --yes");
             return Err(Failure::usage_hint(message, hint));
         }
-        if !args.yes && !context.screen.confirm(&format!("discard {what}?")) {
+        if !args.yes && !context.screen.confirm(&format!("discard {description}?")) {
             context.screen.print_stderr("nothing was changed");
             return Ok(Exit::Done);
         }

@@ -34,6 +34,9 @@ pub async fn run(args: Revert, context: &mut Context) -> CommandResult {
     request_edits(edits, (args.execute, args.reason), &command, context).await
 }
 
-fn not_revertible(rule: RuleId, why: &str) -> Failure {
-    Failure::usage_hint(format!("{rule} {why}"), "list the changes with: cryptorun config history")
+fn not_revertible(rule: RuleId, reason: &str) -> Failure {
+    Failure::usage_hint(
+        format!("{rule} {reason}"),
+        "list the changes with: cryptorun config history",
+    )
 }

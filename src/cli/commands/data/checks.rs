@@ -8,10 +8,10 @@ use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::workers::query_members;
 
 pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
-    let answers =
+    let responses =
         query_members::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), &context.client)
             .await?;
-    context.show(&answers.rows, |copies, screen| {
+    context.show(&responses.rows, |copies, screen| {
         let mut table = Table::new(&["REGION", "SCOPE", "RESULT"]).text_column("CHECKS");
         for copy in copies {
             let mut row = |result: Cell, checks: String| {
@@ -33,8 +33,11 @@ pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
         }
         table.draw(&screen.terminal)
     })?;
-    answers.require_all()?;
-    let fails =
-        answers.rows.iter().flat_map(|copy| &copy.checks).any(|check| check.verdict == Verdict::No);
+    responses.require_all()?;
+    let fails = responses
+        .rows
+        .iter()
+        .flat_map(|copy| &copy.checks)
+        .any(|check| check.verdict == Verdict::No);
     Ok(if fails { Exit::CheckFailed } else { Exit::Done })
 }

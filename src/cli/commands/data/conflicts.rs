@@ -7,12 +7,12 @@ use cryptorun_view::render::table::Table;
 use cryptorun_view::workers::query_members;
 
 pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
-    let mut answers =
+    let mut responses =
         query_members::<TradeConflict>("/v1/data/conflicts", args.region.as_ref(), &context.client)
             .await?;
-    answers.rows.sort_by_key(|it| (it.kept.at, it.venue.clone(), it.symbol.clone(), it.kept.id));
-    answers.rows.dedup();
-    context.show(&answers.rows, |conflicts, screen| {
+    responses.rows.sort_by_key(|it| (it.kept.at, it.venue.clone(), it.symbol.clone(), it.kept.id));
+    responses.rows.dedup();
+    context.show(&responses.rows, |conflicts, screen| {
         if conflicts.is_empty() {
             return "no conflicts\n".to_owned();
         }
@@ -25,6 +25,6 @@ pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
         }
         table.draw(&screen.terminal)
     })?;
-    answers.require_all()?;
+    responses.require_all()?;
     Ok(Exit::Done)
 }

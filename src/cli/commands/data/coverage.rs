@@ -25,7 +25,7 @@ const STATES: [CoverageState; 5] = [
 #[derive(Clone, Debug, Args)]
 pub struct Coverage {
     #[command(flatten)]
-    which: RegionArgs,
+    filter: RegionArgs,
     /// Only this symbol, such as BTC/USD
     #[arg(long)]
     symbol: Option<Symbol>,
@@ -41,25 +41,25 @@ pub struct Coverage {
 }
 
 pub async fn run(args: Coverage, context: &mut Context) -> CommandResult {
-    let region = args.which.region.as_ref();
-    let mut answers =
+    let region = args.filter.region.as_ref();
+    let mut responses =
         query_members::<SourceCoverage>("/v1/data/coverage", region, &context.client).await?;
-    let now = answers.rows.iter().map(|row| row.confirmed_to).max().unwrap_or_default();
-    answers.rows.retain(|row| {
+    let now = responses.rows.iter().map(|row| row.confirmed_to).max().unwrap_or_default();
+    responses.rows.retain(|row| {
         args.symbol.as_ref().is_none_or(|symbol| symbol.as_str() == row.symbol)
             && args.venue.as_ref().is_none_or(|venue| venue.eq_ignore_ascii_case(&row.venue))
     });
-    if answers.rows.is_empty() {
-        answers.require_all()?;
+    if responses.rows.is_empty() {
+        responses.require_all()?;
         let hint = "list what is followed: cryptorun data coverage --all";
         return Err(Failure::usage_hint("no worker follows such a symbol and venue", hint));
     }
     let lists_all = args.all || args.symbol.is_some();
-    context.show(&answers.rows, |rows, screen| {
+    context.show(&responses.rows, |rows, screen| {
         summary(rows, &screen.terminal) + &details(rows, lists_all, &screen.terminal)
     })?;
-    answers.require_all()?;
-    let has_hole = answers.rows.iter().any(|row| is_hole(row, now, args.since.into()));
+    responses.require_all()?;
+    let has_hole = responses.rows.iter().any(|row| is_hole(row, now, args.since.into()));
     Ok(if has_hole { Exit::CheckFailed } else { Exit::Done })
 }
 
@@ -77,7 +77,7 @@ fn tone(state: CoverageState) -> Tone {
 }
 
 /// Counts the sources in each state, by region and scope.
-fn summary(rows: &[SourceCoverage], facts: &TerminalInfo) -> String {
+fn summary(rows: &[SourceCoverage], terminal: &TerminalInfo) -> String {
     let mut scopes: BTreeMap<_, BTreeMap<CoverageState, u64>> = BTreeMap::new();
     for row in rows {
         *scopes.entry((&row.region, &row.scope)).or_default().entry(row.state).or_default() += 1;
@@ -92,10 +92,10 @@ fn summary(rows: &[SourceCoverage], facts: &TerminalInfo) -> String {
         row.extend(STATES.map(count));
         table.push(row);
     }
-    table.draw(facts)
+    table.draw(terminal)
 }
 
-fn details(rows: &[SourceCoverage], lists_all: bool, facts: &TerminalInfo) -> String {
+fn details(rows: &[SourceCoverage], lists_all: bool, terminal: &TerminalInfo) -> String {
     let listed: Vec<_> =
         rows.iter().filter(|row| lists_all || row.state > CoverageState::Quiet).collect();
     if listed.is_empty() {
@@ -132,5 +132,5 @@ fn details(rows: &[SourceCoverage], lists_all: bool, facts: &TerminalInfo) -> St
             &format_time(row.confirmed_to),
         ]);
     }
-    format!("\n{}", table.draw(facts))
+    format!("\n{}", table.draw(terminal))
 }

@@ -87,22 +87,22 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
             }
         }
     }
-    let (probe, wrong) =
+    let (probe, issues) =
         (FindingBuilder::new("certificate", "all processes"), certs::findings(context).await?);
-    findings.extend(wrong.is_empty().then(|| probe.ok("trust each other")));
-    findings.extend(wrong.iter().map(|line| probe.warn(line, "see: cryptorun cluster certs")));
+    findings.extend(issues.is_empty().then(|| probe.ok("trust each other")));
+    findings.extend(issues.iter().map(|line| probe.warn(line, "see: cryptorun cluster certs")));
 
     let (probe, status) =
         (FindingBuilder::new("cluster", "status"), client.get::<Status>("/v1/status").await?);
-    let wrong = problems(&status);
-    findings.push(match wrong.is_empty() {
+    let issues = problems(&status);
+    findings.push(match issues.is_empty() {
         true => probe.ok("all scopes are held and within their targets"),
         false => probe.fail(
-            wrong.join("; "),
+            issues.join("; "),
             status.todo.first().map_or("see: cryptorun slo", String::as_str),
         ),
     });
-    let open = status.todo.iter().skip(usize::from(!wrong.is_empty()));
+    let open = status.todo.iter().skip(usize::from(!issues.is_empty()));
     findings.extend(open.map(|line| probe.warn(line, "see: cryptorun status")));
     Ok(())
 }

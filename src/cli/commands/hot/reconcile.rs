@@ -33,7 +33,7 @@ pub async fn run(args: Reconcile, context: &mut Context) -> CommandResult {
         let begun =
             workers.query_all(async |worker| Ok(vec![worker.ask(PATH, &()).await?])).await?;
         let bar = spinner(context);
-        let say = |now: &HotReconciliation| {
+        let print_progress = |now: &HotReconciliation| {
             if let (Some(bar), Some(with)) = (&bar, now.with.last()) {
                 bar.set_message(format!("{region} and {}: {}", with.region, format_counts(with)));
             }
@@ -41,7 +41,7 @@ pub async fn run(args: Reconcile, context: &mut Context) -> CommandResult {
         let finished = async {
             let mut now = merge_results(region, begun);
             while now.ended.is_none() {
-                say(&now);
+                print_progress(&now);
                 tokio::time::sleep(POLL_INTERVAL).await;
                 now = merge_results(region, poll().await?);
             }

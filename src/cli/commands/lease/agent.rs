@@ -57,16 +57,17 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
     let shutdown = Shutdown::on_signals().map_err(cannot("listen for signals"))?;
     let listener =
         Listener::bind(&args.listen).await.map_err(cannot("listen on the address of --listen"))?;
-    let answers = LeaseResponder::new(args.scope.clone(), args.max_validity, Arc::new(SystemClock));
-    let server = tokio::spawn(listener.serve(Arc::clone(&answers)));
+    let responder =
+        LeaseResponder::new(args.scope.clone(), args.max_validity, Arc::new(SystemClock));
+    let server = tokio::spawn(listener.serve(Arc::clone(&responder)));
     let ended = if follows {
         tokio::spawn(Arc::clone(&tls).watch(shutdown.token()));
         let region = args.region.clone().unwrap_or_else(|| tls.id().region.into());
-        let following = follow(Client::over_tls(endpoints, &tls), &args.scope, &region, &answers);
+        let following = follow(Client::over_tls(endpoints, &tls), &args.scope, &region, &responder);
         shutdown.token().run_until_cancelled(following).await.unwrap_or(Ok(()))
     } else {
         let candidate = Candidate::join(args.scope.clone(), endpoints, &tls)?;
-        let ended = hold(&candidate, &args, &answers, &shutdown).await;
+        let ended = hold(&candidate, &args, &responder, &shutdown).await;
         candidate.leave().await;
         ended
     };
@@ -80,7 +81,7 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
 async fn hold(
     candidate: &Candidate,
     args: &Agent,
-    answers: &LeaseResponder,
+    responder: &LeaseResponder,
     shutdown: &Shutdown,
 ) -> Result<(), Failure> {
     let stop = shutdown.token();
@@ -91,27 +92,27 @@ async fn hold(
         tokio::select! {
             reason = tenure.must_stop() => tracing::info!(?reason, "no longer holding the lease"),
             () = stop.cancelled() => {}
-            () = publish(&tenure, answers) => {}
-            () = monitor_clients(candidate, answers, args.client_timeout) => {}
+            () = publish(&tenure, responder) => {}
+            () = monitor_clients(candidate, responder, args.client_timeout) => {}
         }
-        answers.withdraw().await;
+        responder.withdraw().await;
     }
     Ok(())
 }
 
-async fn publish(tenure: &Tenure, answers: &LeaseResponder) {
+async fn publish(tenure: &Tenure, responder: &LeaseResponder) {
     let mut deadline = tenure.deadline();
     loop {
-        answers.set(deadline.map(|until| Held { token: tenure.fencing_token(), until }));
+        responder.set(deadline.map(|until| Held { token: tenure.fencing_token(), until }));
         deadline = tenure.next_deadline(deadline).await;
     }
 }
 
 /// Reports the holder as degraded while no client queries the agent. Otherwise an agent whose program has died would
 /// keep the scope from a region where the program runs.
-async fn monitor_clients(candidate: &Candidate, answers: &LeaseResponder, timeout: Duration) {
+async fn monitor_clients(candidate: &Candidate, responder: &LeaseResponder, timeout: Duration) {
     loop {
-        match (answers.unused_for() > timeout, candidate.has_failure()) {
+        match (responder.unused_for() > timeout, candidate.has_failure()) {
             (true, false) => {
                 let cause = format!("no program has asked the agent for {}", Millis::from(timeout));
                 tracing::warn!(cause, "reporting this holder as degraded");
@@ -128,7 +129,7 @@ async fn follow(
     client: Client,
     scope: &ScopeId,
     region: &RegionName,
-    answers: &LeaseResponder,
+    responder: &LeaseResponder,
 ) -> Result<(), Failure> {
     let scope = match client.get::<ScopeStatus>(&format!("/v1/scopes/{scope}")).await {
         Ok(status) if status.regions.contains_key(region) => status.scope,
@@ -151,7 +152,7 @@ async fn follow(
     let publish = async {
         while holders.changed().await.is_ok() {
             let own = holders.borrow_and_update().clone().filter(|holder| holder.region == *region);
-            answers.set(
+            responder.set(
                 own.and_then(|it| Some(Held { token: it.fencing_token?, until: it.valid_until })),
             );
         }

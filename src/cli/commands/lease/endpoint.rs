@@ -111,13 +111,13 @@ impl Listener {
         }
     }
 
-    pub async fn serve(self, answers: Arc<LeaseResponder>) -> io::Result<()> {
+    pub async fn serve(self, responder: Arc<LeaseResponder>) -> io::Result<()> {
         let lease = async |State(it): State<Arc<LeaseResponder>>| axum::Json(it.respond());
         let routes = Router::new()
             .route("/lease", get(lease))
             .route("/watch", get(watch))
             .fallback(async || (StatusCode::NOT_FOUND, "the routes are /lease and /watch\n"))
-            .with_state(answers);
+            .with_state(responder);
         match self {
             Self::Tcp(listener) => axum::serve(listener, routes).await,
             Self::Unix(listener) => axum::serve(listener, routes).await,
@@ -175,16 +175,17 @@ impl LeaseResponder {
     }
 }
 
-async fn watch(State(answers): State<Arc<LeaseResponder>>) -> impl IntoResponse {
-    let mut changes = answers.state.subscribe();
+async fn watch(State(responder): State<Arc<LeaseResponder>>) -> impl IntoResponse {
+    let mut changes = responder.state.subscribe();
     changes.mark_changed();
-    let lines = futures_util::stream::unfold((answers, changes), async |(answers, mut changes)| {
-        // On timeout, repeat the response with a fresh validity.
-        let repeat_after = answers.max_validity / REPEATS_PER_VALIDITY;
-        drop(tokio::time::timeout(repeat_after, changes.changed()).await);
-        let line = serde_json::to_string(&answers.respond()).ok()? + "\n";
-        Some((Ok::<_, Infallible>(line), (answers, changes)))
-    });
+    let lines =
+        futures_util::stream::unfold((responder, changes), async |(responder, mut changes)| {
+            // On timeout, repeat the response with a fresh validity.
+            let repeat_after = responder.max_validity / REPEATS_PER_VALIDITY;
+            drop(tokio::time::timeout(repeat_after, changes.changed()).await);
+            let line = serde_json::to_string(&responder.respond()).ok()? + "\n";
+            Some((Ok::<_, Infallible>(line), (responder, changes)))
+        });
     ([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines))
 }
 
@@ -197,16 +198,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_withdrawal_waits_for_the_validity_that_clients_were_given() {
         let clock = Arc::new(TokioClock::new(WallTime(0)));
-        let answers =
+        let responder =
             LeaseResponder::new("app/a".parse().unwrap(), Duration::from_secs(2), clock.clone());
         let begun = clock.boot();
-        answers.set(Some(Held { token: 7, until: begun + Duration::from_secs(3) }));
-        assert_eq!((answers.respond().token, answers.respond().valid_for_ms), (Some(7), 2_000));
+        responder.set(Some(Held { token: 7, until: begun + Duration::from_secs(3) }));
+        assert_eq!((responder.respond().token, responder.respond().valid_for_ms), (Some(7), 2_000));
         tokio::time::sleep(Duration::from_millis(1_500)).await;
-        assert_eq!(answers.respond().valid_for_ms, 1_500, "validity must not outlast the lease");
-        answers.withdraw().await;
+        assert_eq!(responder.respond().valid_for_ms, 1_500, "validity must not outlast the lease");
+        responder.withdraw().await;
         assert_eq!(clock.boot() - begun, Duration::from_secs(3));
-        assert_eq!((answers.respond().held, answers.respond().token), (false, None));
+        assert_eq!((responder.respond().held, responder.respond().token), (false, None));
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl Guard {
         grace: Duration,
     ) -> io::Result<Self> {
         let (own, theirs) = std::os::unix::net::UnixStream::pair()?;
-        let mut command = processes::helper("guard");
+        let mut command = processes::helper_command("guard");
         command.arg(format!("--deadline-ns={}", deadline.0));
         command.arg(format!("--grace-ms={}", grace.as_millis())).arg("--").args(program);
         command.envs(environment.iter().cloned()).stdin(OwnedFd::from(theirs));
@@ -159,7 +159,7 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Progra
     if SystemClock.boot() >= deadline {
         return Ok(ProgramExit::Expired);
     }
-    let mut command = processes::helper("exec");
+    let mut command = processes::helper_command("exec");
     command.arg(format!("--parent={}", std::process::id())).arg("--").args(&args.program);
     let program = Pid::from_child(&command.stdin(Stdio::null()).spawn()?);
     let send = |signal: i32| {

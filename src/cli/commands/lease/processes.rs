@@ -24,7 +24,7 @@ pub struct ExecArgs {
 /// Returns a command that runs a hidden `lease` subcommand of this executable, even if its file was replaced.
 ///
 /// The process gets a different name, so that the guard survives `pkill cryptorun` and can kill the program.
-pub fn helper(verb: &str) -> Command {
+pub fn helper_command(verb: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0(format!("lease-{verb}")).args(["lease", verb]).process_group(0);
     command

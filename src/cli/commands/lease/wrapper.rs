@@ -108,7 +108,7 @@ impl Wrapper {
                 tenure = self.candidate.acquire() => tenure?,
                 () = stop_signal(&mut self.signals) => return Ok(0),
             };
-            let (what, next) =
+            let (name, next) =
                 self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
             drop(tenure);
             let (cause, code) = match next {
@@ -116,7 +116,7 @@ impl Wrapper {
                 RunOutcome::Exit(code) | RunOutcome::Ended(ProgramExit::Exited(code @ 0)) => {
                     return Ok(code);
                 }
-                failure => failure.describe(what),
+                failure => failure.describe(name),
             };
             if !self.candidate.has_failure() {
                 failures = 0;
@@ -166,9 +166,9 @@ impl Wrapper {
                 return Err(Failure::usage_hint("--once needs cluster version 5", hint));
             }
         };
-        let (what, next) =
+        let (name, next) =
             self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
-        let (cause, code) = next.describe(what);
+        let (cause, code) = next.describe(name);
         if code != 0 {
             tracing::error!(cause, "the job failed");
         }
@@ -265,17 +265,17 @@ impl Wrapper {
 }
 
 impl RunOutcome {
-    /// Returns a message about how the command named `what` ended, and the wrapper's exit code.
-    fn describe(&self, what: &str) -> (String, u8) {
+    /// Returns a message about how the command named `name` ended, and the wrapper's exit code.
+    fn describe(&self, name: &str) -> (String, u8) {
         let failed = Exit::CheckFailed.code();
         match self {
             Self::Ended(ending @ ProgramExit::Signalled(signal)) => {
-                (format!("{what} was killed by signal {signal}"), ending.code())
+                (format!("{name} was killed by signal {signal}"), ending.code())
             }
-            Self::Ended(ending) => Self::Exit(ending.code()).describe(what),
-            Self::Exit(code) => (format!("{what} exited with code {code}"), *code),
+            Self::Ended(ending) => Self::Exit(ending.code()).describe(name),
+            Self::Exit(code) => (format!("{name} exited with code {code}"), *code),
             Self::Unhealthy(cause) => (format!("the health check {cause}"), failed),
-            Self::StandBy => (format!("{what} was stopped because the lease ended"), failed),
+            Self::StandBy => (format!("{name} was stopped because the lease ended"), failed),
         }
     }
 }

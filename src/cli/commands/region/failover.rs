@@ -38,7 +38,7 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
     let (region, hash) = (&plan.region, plan_hash(&plan));
     let command =
         format!("cryptorun region failover {region} --plan {hash} --execute --reason \"…\"");
-    if movable(&plan).next().is_none() {
+    if movable_scopes(&plan).next().is_none() {
         context.show(&plan, |plan, _| moves(plan))?;
         if plan.scopes.iter().all(|it| it.target.is_none()) {
             return Ok(Exit::Done);
@@ -89,15 +89,17 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
     Ok(exits.chain(blocked).max_by_key(|exit| exit.code()).unwrap_or(Exit::Done))
 }
 
-fn movable(plan: &RegionFailover) -> impl Iterator<Item = (&ScopeFailover, &FailoverTarget)> {
+fn movable_scopes(
+    plan: &RegionFailover,
+) -> impl Iterator<Item = (&ScopeFailover, &FailoverTarget)> {
     let unblocked = plan.scopes.iter().filter(|it| it.blockers.is_empty());
     unblocked.filter_map(|it| Some((it, it.target.as_ref()?)))
 }
 
 /// Returns the hash for `--plan`. It omits hot scopes, which fail over automatically.
 fn plan_hash(plan: &RegionFailover) -> String {
-    let stored =
-        movable(plan).filter(|(it, _)| it.scope.tier != cryptorun_core::model::scope::Tier::Hot);
+    let stored = movable_scopes(plan)
+        .filter(|(it, _)| it.scope.tier != cryptorun_core::model::scope::Tier::Hot);
     Hash::of(stored.map(|(_, target)| target.plan.to_string()).collect::<String>().as_bytes())
         .short()
 }
@@ -136,7 +138,7 @@ async fn promotions(
             .find(|it| it.promotion.scope == planned.scope && it.promotion.from == plan.region)
             .cloned()
     };
-    Ok(movable(plan).filter_map(newest).collect())
+    Ok(movable_scopes(plan).filter_map(newest).collect())
 }
 
 async fn wait(

@@ -106,10 +106,10 @@ async fn watch(
     context: &mut Context,
     bar: Option<&ProgressBar>,
 ) -> Result<PromotionStatus, Failure> {
-    let mut seen = PrintedProgress::default();
+    let mut printed = PrintedProgress::default();
     let mut status = first;
     loop {
-        for line in seen.new_lines(&status.promotion) {
+        for line in printed.new_lines(&status.promotion) {
             match bar {
                 Some(bar) => bar.suspend(|| context.screen.print_stderr(&line)),
                 None => context.screen.print_stderr(&line),
@@ -140,19 +140,19 @@ struct PrintedProgress {
 
 impl PrintedProgress {
     fn new_lines(&mut self, p: &Promotion) -> Vec<String> {
-        let mut news = Vec::new();
+        let mut lines = Vec::new();
         for (who, approval) in &p.approvals {
             let who = who.to_string();
             if !self.approvals.contains(&who) {
-                news.push(format!("…  {who} {}", approval.at.wall));
+                lines.push(format!("…  {who} {}", approval.at.wall));
                 self.approvals.push(who);
             }
         }
         let over = |state: &StepState| !matches!(state, StepState::Pending | StepState::Started);
         while let Some(record) = p.steps.get(self.steps).filter(|r| over(&r.state)) {
-            news.push(render::step(record));
+            lines.push(render::step(record));
             self.steps += 1;
         }
-        news
+        lines
     }
 }

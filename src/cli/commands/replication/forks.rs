@@ -23,7 +23,7 @@ pub async fn run(args: Forks, context: &mut Context) -> CommandResult {
     Ok(Exit::Done)
 }
 
-fn table(forks: &[ForkStatus], facts: &TerminalInfo) -> String {
+fn table(forks: &[ForkStatus], terminal: &TerminalInfo) -> String {
     let mut table = Table::new(&["NAME", "SCOPE", "REGION", "TOKEN", "RECORDS", "ROWS", "BYTES"]);
     for ForkStatus { region, scope, fork } in forks {
         table.row(&[
@@ -36,5 +36,5 @@ fn table(forks: &[ForkStatus], facts: &TerminalInfo) -> String {
             &fork.bytes,
         ]);
     }
-    table.draw(facts)
+    table.draw(terminal)
 }

@@ -103,7 +103,7 @@ pub async fn post_action(
 }
 
 /// Renders the rule changes that await the caller's approval, with the commands to approve them.
-pub fn pending_table(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
+pub fn pending_table(rules: &[RuleStatus], terminal: &TerminalInfo) -> String {
     let mut table = Table::new(&["ID", "BY", "MISSING", "EXPIRES"]).text_column("CHANGE");
     for RuleStatus { rule, what, people_missing, .. } in rules {
         table.row(&[
@@ -114,7 +114,7 @@ pub fn pending_table(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
             &what,
         ]);
     }
-    let mut text = table.draw(facts);
+    let mut text = table.draw(terminal);
     for status in rules {
         let id = status.rule.id;
         text.push_str(&format!("approve with: cryptorun replication approve {id}\n"));

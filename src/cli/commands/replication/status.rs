@@ -4,7 +4,7 @@ use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::types::region::{RegionName, resolve};
-use cryptorun_core::wire::{RegionStatus, Status as Answer};
+use cryptorun_core::wire::{RegionStatus, Status as StatusResponse};
 use cryptorun_view::args::{Format, ScopeFilter};
 use cryptorun_view::render::{incident, status as render};
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub async fn run(args: Status, context: &mut Context) -> CommandResult {
 
 async fn show_once(args: &Status, context: &mut Context) -> CommandResult {
     let consistency = if args.local { "stale" } else { "linearizable" };
-    let mut answer: Answer =
+    let mut answer: StatusResponse =
         match context.client.get(&format!("/v1/status?consistency={consistency}")).await {
             Err(failure @ Failure::Unreachable { .. }) if !args.local => {
                 show_lost_quorum(context).await;
@@ -85,7 +85,9 @@ async fn show_once(args: &Status, context: &mut Context) -> CommandResult {
 /// Prints the lost-quorum incident if any node still responds. Scopes are omitted because that node's view is stale.
 async fn show_lost_quorum(context: &mut Context) {
     let client = context.client.clone().within(LOCAL_VIEW_TIMEOUT);
-    let Ok(mut view) = client.get::<Answer>("/v1/status?consistency=stale").await else { return };
+    let Ok(mut view) = client.get::<StatusResponse>("/v1/status?consistency=stale").await else {
+        return;
+    };
     view.incidents.retain(|it| it.symptoms.contains(&Class::IsolatedSelf));
     if !view.incidents.is_empty() {
         view.todo.clear();
@@ -97,7 +99,7 @@ async fn show_lost_quorum(context: &mut Context) {
 /// Resolves a region name or alias. Only the server knows the aliases.
 async fn resolve_region(
     typed: &RegionName,
-    answer: &Answer,
+    answer: &StatusResponse,
     consistency: &str,
     context: &Context,
 ) -> Result<RegionName, Failure> {

@@ -116,7 +116,7 @@ pub(super) fn incomplete_label(reason: &str) -> String {
     if reason.is_empty() { "incomplete".to_owned() } else { format!("incomplete: {reason}") }
 }
 
-fn interval_table(candles: &DataCandles, facts: &TerminalInfo) -> String {
+fn interval_table(candles: &DataCandles, terminal: &TerminalInfo) -> String {
     if candles.rows.is_empty() {
         return origin_line(&candles.origin) + "no rows\n";
     }
@@ -141,10 +141,10 @@ fn interval_table(candles: &DataCandles, facts: &TerminalInfo) -> String {
             &state,
         ]);
     }
-    origin_line(&candles.origin) + &table.draw(facts)
+    origin_line(&candles.origin) + &table.draw(terminal)
 }
 
-fn table(candles: &Candles, facts: &TerminalInfo) -> String {
+fn table(candles: &Candles, terminal: &TerminalInfo) -> String {
     let mut text = format!(
         "{} · token {} · position {} · {} old · complete to {}\n",
         candles.authority,
@@ -177,6 +177,6 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
         let opened = format_time(row.open_time);
         table.row(&[&opened, venue, symbol, open, high, low, close, volume, trades, &state]);
     }
-    text.push_str(&table.draw(facts));
+    text.push_str(&table.draw(terminal));
     text
 }

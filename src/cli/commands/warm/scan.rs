@@ -58,7 +58,7 @@ fn input_cell(row: &FactorRow) -> Cell {
     Cell::toned(super::get::incomplete_label(reason), Tone::Warn)
 }
 
-fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
+fn table(factors: &DataFactors, terminal: &TerminalInfo) -> String {
     if factors.rows.is_empty() {
         return origin_line(&factors.origin) + "no symbol has a closed candle yet\n";
     }
@@ -83,5 +83,5 @@ fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
         ]);
         table.push(cells);
     }
-    origin_line(&factors.origin) + &table.draw(facts)
+    origin_line(&factors.origin) + &table.draw(terminal)
 }

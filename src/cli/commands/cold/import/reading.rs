@@ -259,8 +259,8 @@ impl RowPreview {
             source: trade.source(),
             id: is_numbered.then_some(trade.id),
             time: time(trade.at_us),
-            price: amount(trade.price),
-            quantity: amount(trade.quantity),
+            price: format_amount(trade.price),
+            quantity: format_amount(trade.quantity),
             taker: trade.taker.as_str(),
         }
     }
@@ -278,7 +278,7 @@ fn time(at_us: u64) -> String {
 }
 
 /// Formats an amount without trailing zeros.
-fn amount(value: i128) -> String {
+fn format_amount(value: i128) -> String {
     render(value, SCALE).trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
@@ -288,8 +288,11 @@ mod tests {
 
     #[test]
     fn values_are_shown_as_they_are_stored() {
-        assert_eq!(amount(45_281_100_000_000_000_000_000), "45281.1");
-        assert_eq!((amount(5), amount(0)), ("0.000000000000000005".to_owned(), "0".to_owned()));
+        assert_eq!(format_amount(45_281_100_000_000_000_000_000), "45281.1");
+        assert_eq!(
+            (format_amount(5), format_amount(0)),
+            ("0.000000000000000005".to_owned(), "0".to_owned())
+        );
         assert_eq!(time(1_767_323_045_000_000), "2026-01-02T03:04:05Z");
         assert_eq!(time(1_767_323_045_012_300), "2026-01-02T03:04:05.0123Z");
     }
