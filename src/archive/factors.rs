@@ -115,8 +115,8 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
 }
 
 impl Reasons {
-    /// Records a factor's doubt, and returns its value unless that doubt voids it. `factor` is `None` if the history is
-    /// too short.
+    /// Records why a factor is unproven, and returns its value unless that reason makes the value meaningless. `factor`
+    /// is `None` if the history is too short.
     fn record(
         &mut self,
         name: &'static str,
@@ -142,7 +142,7 @@ impl Reasons {
 }
 
 impl FactorInput<'_> {
-    /// Returns the last candle before the minute `at_us`, and any doubt that its close is the last price before then.
+    /// Returns the last candle before the minute `at_us`, and why its close may not be the last price before then.
     fn last_before(&self, at_us: u64) -> Option<(&IntervalCandle, Option<UnprovenReason>)> {
         let hour = Interval::Hour.floor(at_us);
         let minute =
@@ -176,8 +176,8 @@ impl FactorInput<'_> {
     }
 }
 
-/// Returns an hourly candle's doubt if it affects the close: withheld or lost data may include the last minutes, which
-/// the check of the following span does not detect.
+/// Returns the reason why an hourly candle is unproven, if that reason also affects its closing price. Withheld or lost
+/// data may include the hour's last minutes, which the check of the following span does not detect.
 fn doubt_of_close(hour: Option<UnprovenReason>) -> Option<UnprovenReason> {
     hour.filter(|doubt| *doubt >= UnprovenReason::Withheld)
 }

@@ -3,7 +3,7 @@
 //! A table is a Delta Lake folder: immutable Parquet files and a log with one JSON file per version. Paths are relative,
 //! so a copy in another region is also a valid table.
 //!
-//! This crate encodes and decodes; the worker's `cold` module stores the results.
+//! This crate encodes and decodes; the worker's cold tier stores the results.
 
 pub mod candles;
 pub mod checkpoint;

@@ -12,17 +12,18 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataOrigin {
-    /// The region that responded.
+    /// The region of the worker that responded.
     pub region: RegionName,
-    /// `primary`, `replica` or `degraded`, for the warm scope; for the cold scope if only tables were read.
+    /// The state of this region's copy: `primary`, `replica` or `degraded`. Describes the warm scope, or the cold scope
+    /// if only tables were read.
     pub authority: String,
-    /// The token of that scope's last record.
+    /// The fencing token of the last record in the scope that was read.
     pub token: Token,
-    /// That scope's last record.
+    /// The position of the last record in the scope that was read.
     pub position: Position,
     /// The time since `proven_to`.
     pub staleness: Millis,
-    /// Every trade of the selected sources before this time is there, or is known to be lost.
+    /// Every trade of the selected sources before this time is stored, or is known to be lost.
     #[serde(default)]
     pub proven_to: Option<WallTime>,
     /// The worst quality within the selected sources and times. Absent in responses of workers before 0.4.0.
@@ -34,7 +35,7 @@ pub struct DataOrigin {
     /// The first 1000 minutes that are left out because they are damaged or quarantined.
     #[serde(default)]
     pub withheld: Vec<WithheldMinute>,
-    /// Every source's connection had reached this time.
+    /// The venue time up to which the feeds of all sources had been processed.
     pub watermark: WallTime,
     /// The version of each history table that was available; empty if this worker has no tables for the caller.
     pub tables: BTreeMap<String, u64>,
@@ -44,9 +45,7 @@ pub struct DataOrigin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WithheldMinute {
-    /// The venue.
     pub venue: String,
-    /// The pair.
     pub symbol: String,
     /// The start of the minute.
     #[serde(with = "rfc3339")]
@@ -58,9 +57,7 @@ pub struct WithheldMinute {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataCandle {
-    /// The venue.
     pub venue: String,
-    /// The pair.
     pub symbol: String,
     /// `1m`, `5m`, `15m`, `1h`, `4h` or `1d`.
     pub interval: String,
@@ -68,27 +65,24 @@ pub struct DataCandle {
     #[serde(with = "rfc3339")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, format = DateTime))]
     pub time: WallTime,
-    /// The first price.
+    /// The price of the interval's first trade.
     pub open: String,
-    /// The highest price.
     pub high: String,
-    /// The lowest price.
     pub low: String,
-    /// The last price.
+    /// The price of the interval's last trade.
     pub close: String,
-    /// The sum of the quantities.
+    /// The traded quantity, in the base currency.
     pub volume: String,
-    /// The sum of price times quantity.
+    /// The traded value (price times quantity), in the quote currency.
     pub quote_volume: String,
-    /// The number of trades.
     pub trades: u64,
     /// Whether the interval is over.
     pub closed: bool,
-    /// Whether its quality is `proven`.
+    /// Whether the candle's quality is `proven`.
     pub complete: bool,
     /// Grows when late trades change the candle.
     pub revision: u32,
-    /// How far it can be trusted. Absent in responses of workers before 0.4.0.
+    /// Whether the candle is proven to include every trade. Absent in responses of workers before 0.4.0.
     #[serde(default)]
     pub quality: Option<Quality>,
     /// Why the quality is not `proven`; otherwise empty.
@@ -96,47 +90,41 @@ pub struct DataCandle {
     pub reason: String,
 }
 
-/// `GET /v1/data/candles`.
+/// The response of `GET /v1/data/candles`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataCandles {
-    /// The origin.
     #[serde(flatten)]
     pub origin: DataOrigin,
-    /// Each source's candles are in time order.
+    /// The candles, in time order within each source.
     pub rows: Vec<DataCandle>,
 }
 
-/// A trade.
+/// One trade in a response of `GET /v1/data/trades`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataTrade {
-    /// The venue.
     pub venue: String,
-    /// The pair.
     pub symbol: String,
-    /// The venue's id; null for an imported trade without one.
+    /// The trade id that the venue assigned; null for an imported trade without one.
     pub id: Option<u64>,
-    /// The venue's time, with microseconds.
+    /// The time of the trade according to the venue, with microseconds.
     #[serde(with = "rfc3339")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, format = DateTime))]
     pub time: WallTime,
-    /// The price.
     pub price: String,
     /// The quantity in the base currency.
     pub quantity: String,
-    /// `buy`, `sell` or `unknown`.
+    /// The side that took liquidity: `buy`, `sell` or `unknown`.
     pub taker: String,
 }
 
-/// `GET /v1/data/trades`.
+/// The response of `GET /v1/data/trades`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataTrades {
-    /// The origin.
     #[serde(flatten)]
     pub origin: DataOrigin,
-    /// The trades.
     pub rows: Vec<DataTrade>,
 }
 
@@ -144,9 +132,7 @@ pub struct DataTrades {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FactorRow {
-    /// The venue.
     pub venue: String,
-    /// The pair.
     pub symbol: String,
     /// The end of the last closed minute that is known.
     #[serde(with = "rfc3339")]
@@ -188,14 +174,13 @@ pub struct FactorRow {
     pub status: String,
 }
 
-/// `GET /v1/data/factors`.
+/// The response of `GET /v1/data/factors`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataFactors {
-    /// The origin.
     #[serde(flatten)]
     pub origin: DataOrigin,
-    /// In the requested order.
+    /// One row per source, in the requested sort order.
     pub rows: Vec<FactorRow>,
 }
 
@@ -203,21 +188,21 @@ pub struct DataFactors {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImportStatus {
-    /// Such as `I-3f9a1c27e0`.
+    /// The import's id, such as `I-3f9a1c27e0`.
     pub id: String,
-    /// The user who imported.
+    /// The user who ran the import.
     pub by: String,
-    /// The time of its first table version.
+    /// When the import first wrote to the table.
     pub at: WallTime,
-    /// The names of its files.
+    /// The names of the imported files.
     pub name: String,
-    /// The rows that it added, by source.
+    /// The number of rows that the import added, by source.
     pub rows: BTreeMap<String, u64>,
-    /// The rows that a revert has removed.
+    /// The number of rows that a revert has removed.
     pub removed: u64,
-    /// `stored`, `reverting` or `reverted`.
+    /// The import's state: `stored`, `reverting` or `reverted`.
     pub state: String,
-    /// The user who reverted it.
+    /// The user who reverted the import.
     pub reverted_by: Option<String>,
 }
 
@@ -225,7 +210,7 @@ pub struct ImportStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImportProgress {
-    /// False if the request must be repeated.
+    /// False if work remains, in which case the client must repeat the request.
     pub done: bool,
 }
 

@@ -66,7 +66,7 @@ pub struct VersionNotes {
     /// By source, the minutes since 1970 whose candles must be rebuilt from imported trades.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stale: Ids,
-    /// Stale minutes that were rebuilt in the same record.
+    /// By source, the minutes whose candles were rebuilt in the same log record, and so are no longer stale.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rebuilt: Ids,
 }

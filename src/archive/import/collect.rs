@@ -158,7 +158,7 @@ impl IdRuns {
 /// Collects the rows of one file into batches.
 #[derive(Default)]
 pub struct Collector {
-    /// `None` if the rows have ids.
+    /// The file's time order; `None` if the rows have venue ids, which makes the order irrelevant.
     order: Option<RowOrder>,
     buffers: BTreeMap<SourceKey, SourceBuffer>,
     rows: usize,

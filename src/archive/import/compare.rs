@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const SECOND_US: u64 = 1_000_000;
 /// Stored trades up to this far from a batch's times must be offered to [`NearbyTrades`].
 pub const MARGIN_US: u64 = 60 * SECOND_US;
-/// Two stored trades with synthetic ids cover the time between them, unless they are at least this far apart.
+/// The time between two stored trades without venue ids counts as already imported if it is shorter than this.
 const COVERAGE_GAP_US: u64 = 3_600 * SECOND_US;
-/// A venue's times may step back a little between ids that are at most this far apart.
+/// Trades whose ids differ by at most this much may have slightly out-of-order times without being a conflict.
 const JITTER_IDS: u64 = 1_000;
 
 /// The table writer's knowledge of a source's ids.

@@ -156,7 +156,7 @@ pub(super) struct TimeParser {
     /// The unit of the last time parsed; `None` if that was a date and time.
     pub last_unit: Option<TimestampUnit>,
     latest_us: Option<u64>,
-    /// The previous row's date with its midnight, and its zone. Most rows repeat them.
+    /// Caches of the previous row's date and zone, each with its parsed value. Most rows repeat them.
     last_midnight: Option<((u16, u16, u16), u64)>,
     last_zone: Option<(String, Zone)>,
 }

@@ -18,7 +18,7 @@ use serde::Deserialize;
 /// Maximum sources named in an audit entry.
 const AUDITED_SOURCES_MAX: usize = 10;
 const NAME_CHARS_MAX: usize = 200;
-/// How long a source's first live trade may still be in flight.
+/// For a source without live trades yet, imports must leave this much recent time to the live feed.
 const IN_FLIGHT_US: u64 = 60_000_000;
 
 #[derive(Deserialize)]

@@ -19,7 +19,7 @@ use cryptorun_core::model::users::Role::{self, Admin, Operator, Reader};
 use cryptorun_platform::net::Peer;
 use std::time::Duration;
 
-/// Must exceed the time to compute the digest of the largest table.
+/// The time limit of a request. It must exceed the time to compute the digest of the largest table.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Route {

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 /// Default warm batch interval. Three batches fit within the warm tier's one-minute lag target.
 const SEAL_EVERY: Duration = Duration::from_secs(20);
-/// A longer batch interval would always miss the warm tier's one-minute lag target.
+/// The longest allowed batch interval: a longer one would always miss the warm tier's one-minute lag target.
 const SEAL_EVERY_MAX: Duration = Duration::from_secs(60);
 /// Default cold commit interval. Leaves time for copying within the cold tier's five-minute lag target.
 const COMMIT_EVERY: Duration = Duration::from_secs(180);
@@ -56,7 +56,7 @@ const COPY_RATE_MIN: u64 = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerSettings {
-    /// Must match the region in the certificate.
+    /// The worker's region, which must match the one in its certificate.
     pub region: RegionName,
     /// Log filter, such as `info` or `info,cryptorun_worker=debug`.
     pub log: String,

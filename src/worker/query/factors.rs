@@ -21,7 +21,8 @@ const TRADING: &str = "trading";
 #[derive(Clone)]
 pub struct Factors {
     row: FactorRow,
-    /// For a trading source, capped at a minute after `as_of`: later trades may be proven, but are in no closed candle.
+    /// The time up to which the source is proven complete. For a trading source it is at most a minute after `as_of`,
+    /// because later trades are in no closed candle.
     pub proven_to: WallTime,
 }
 

@@ -1,4 +1,7 @@
 //! Reads one source's latest one-minute candles from the warm tier, usually from its cache.
+//!
+//! Unlike [`super::candles`], this reader keeps each candle's state and scale, adds the candles written during
+//! isolation, and never reads the cold tables. Both judge completeness with [`timelines::of_candles`].
 
 use super::timelines;
 use crate::ingest::model::Source;
@@ -17,7 +20,7 @@ pub struct ServedMinutes {
     pub rows: Vec<(Candle, Option<UnprovenReason>)>,
     pub withheld_us: Vec<u64>,
     pub position: Position,
-    /// `None` if the records carry no proofs.
+    /// The time up to which the source's trades are proven complete; `None` if the records carry no proofs.
     pub proven_to: Option<WallTime>,
     /// The sources that do have candles. Filled only if the requested source has none.
     pub others: Vec<Source>,

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Relative to the data folder.
+/// The file in the data folder that stores the last user table received.
 const USER_TABLE_FILE: &str = "people.json";
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -33,7 +33,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a source is avoided after a timeout, and after another error or a rejected record.
 const BACKOFF_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_AFTER_ERROR: Duration = Duration::from_millis(500);
-/// Allows for several megabytes over an intercontinental link.
+/// The timeout for a page of rows, which allows for several megabytes over an intercontinental link.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay when no source is available.
 const NO_SOURCE_DELAY: Duration = Duration::from_millis(100);

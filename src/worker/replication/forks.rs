@@ -13,7 +13,7 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Allows for several megabytes over an intercontinental link.
+/// The timeout for a page of fork records, which allows for several megabytes over an intercontinental link.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The forks of all regions that responded.

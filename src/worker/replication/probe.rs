@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A timer that fires more than this late indicates that the whole process was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(100);
-/// Three intercontinental round trips.
+/// How long a probe waits for its response: three intercontinental round trips.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 
 #[boxed]

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A snapshot expires after this long without a request, and its reader must start over.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Enough for two other regions and one retry.
+/// Limits concurrent snapshots: enough for two other regions and one retry.
 const OPEN_SNAPSHOTS_MAX: usize = 3;
 /// Target size of the rows in one response. The frame limit is 16 MiB.
 const PAGE_BYTES: usize = 4 << 20;

@@ -39,7 +39,7 @@ pub struct PendingWrite {
     pub count: u32,
     /// All input up to and including this time has been processed.
     pub watermark: WallTime,
-    /// `None` keeps the previous record's proofs.
+    /// The record's completeness proofs; `None` repeats those of the previous record.
     pub proofs: Option<Arc<Proofs>>,
     /// The event log position to acknowledge once the rows are visible.
     pub acknowledge_up_to: LogOffset,

@@ -63,7 +63,7 @@ use crate::storage::findings::{Findings, StoredPart};
 /// Default size limit: holds hours of data for all supported markets, and fits on any realistic disk.
 pub const BYTES_MAX: u64 = 8 << 30;
 
-/// Small relative to the size limit, so that acknowledged events can be deleted soon.
+/// The size of a segment file. It is small relative to the size limit, so that acknowledged events can be deleted soon.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// How long fully acknowledged events are retained, for readers and for regions that were offline. They never occupy
@@ -111,7 +111,7 @@ impl EventLogSettings {
     }
 }
 
-/// Creates a driver each time the log is opened.
+/// Chooses how the log's writer runs (thread or task), each time the log is opened.
 pub type MakeDriver = Arc<dyn Fn() -> WriterMode + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]

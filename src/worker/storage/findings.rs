@@ -22,7 +22,7 @@ pub enum StoredPart {
     /// A table's checkpoints and `_last_checkpoint`.
     Checkpoint,
     EventLog,
-    /// `coverage.json`.
+    /// `coverage.json`, the record of which trade ids the worker has received.
     Coverage,
 }
 
@@ -113,7 +113,7 @@ impl Findings {
         lock(&self.state).repairs.get(&part).copied().unwrap_or(0)
     }
 
-    /// Returns a failure with every cause while damage is unrepaired, and once for damage that was repaired since the last call.
+    /// Returns a failure that lists every unrepaired damage. Damage that was repaired since the last call fails once.
     pub fn take_result(&self) -> CheckResult {
         let mut state = lock(&self.state);
         let unseen = state.unreported.take();

@@ -26,7 +26,7 @@ pub struct RunningWorker {
     work_stop: CancellationToken,
     /// Stops the session and its support tasks, which the scopes need while they shut down.
     session_stop: CancellationToken,
-    /// Tasks that must finish before the session ends.
+    /// The scope and coverage tasks, which must finish before the session ends.
     work_tasks: Vec<Task>,
     renewal_task: Task,
     failures: mpsc::Receiver<WorkerError>,

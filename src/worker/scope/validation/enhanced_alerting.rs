@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 pub const VALIDATION_INTERVAL: Duration = Duration::from_secs(10);
 const REQUIRED_PASSES: u32 = 6;
-/// A copy that is still fetching what it missed fails `coverage` for some seconds, which must not page.
+/// How long a check must fail before it pages. A replica that is still catching up fails `coverage` for some seconds.
 const ESCALATE_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -18,7 +18,7 @@ pub const WATERMARK: u8 = 2;
 pub const GAP_OPENED: u8 = 3;
 pub const GAP_CLOSED: u8 = 4;
 pub const GAP_LOST: u8 = 5;
-/// A trade with its provenance.
+/// A trade with its provenance: the feed, the venue's history or another region.
 pub const TRADE_VIA: u8 = 6;
 /// The log's summary, written at the start of each segment.
 pub const SUMMARY: u8 = 16;

@@ -1,4 +1,4 @@
-//! The event log's own state: consumers' positions and where each feed resumes.
+//! The event log's summary: consumers' positions and where each feed resumes.
 
 use super::codec::{self, EventCodecError};
 use crate::ingest::feed::{FeedEvent, FeedGap};

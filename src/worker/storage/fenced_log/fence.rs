@@ -53,7 +53,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{oneshot, watch};
 
-/// Holds a day of batches, and can be zeroed in milliseconds.
+/// The size of a log segment: it holds a day of batches, and can be zeroed in milliseconds.
 pub const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// A snapshot of a sink's state that can be read without waiting for its writes.

@@ -13,7 +13,7 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 
-/// Beyond this limit, the oldest ranges are dropped. An epoch adds one range, and a promotion a few.
+/// The most ranges in a journal; beyond it, the oldest are dropped. An epoch adds one range, and a promotion a few.
 pub const RANGES_MAX: usize = 10_000;
 
 /// A point in time on both the wall clock and the boot clock.

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamCursor {
-    /// `None` in a stream without candles.
+    /// The position in the warm log; `None` in a stream without candles.
     pub record: Option<RecordCursor>,
     pub trade: TradeCursor,
 }

@@ -34,9 +34,9 @@ pub enum SinkOpenError {
 
 /// The folder, store and settings of a sink.
 pub struct SinkConfig<'a> {
-    /// Relative to the platform's disk.
+    /// The sink's folder, relative to the platform's disk.
     pub dir: &'a Path,
-    /// Receives every record, in order.
+    /// The tier's store, which applies every record in order.
     pub store: Arc<Mutex<dyn Store>>,
     pub validate_record: RecordValidator,
     pub owner: Owner,
