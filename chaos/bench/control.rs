@@ -1,21 +1,17 @@
 //! Benchmarks the control plane against etcd. Both clusters run at the same time; each round loads one and then the
 //! other, and the order alternates between rounds.
 
-use crate::BenchError;
 use crate::etcd::{self, Etcd};
 use crate::load::{self, Client, LoadResult};
-use crate::machine;
-use crate::ours::{BenchCluster, BenchLabArgs, Settings, write_bytes};
-use crate::report::{PerfThreshold, Report, Rounds, Row};
+use crate::ours::{BenchCluster, BenchLabArgs};
+use crate::report::{PerfThreshold, Ratios, Report, Rounds, Row};
+use crate::{BenchError, ResultExt, machine};
 use clap::{Args, ValueEnum};
-use cryptorun_lab::demo::RegionLinks;
 use std::time::Duration;
 
 const DEFAULT_CLIENT_COUNTS: [usize; 3] = [1, 16, 64];
 /// Round-trip times between the regions, in ms. The first is to the leader's nearest peer.
 const WAN_RTT_MS: [u64; 3] = [70, 130, 140];
-/// Number of clients that share one HTTP/2 connection.
-const CLIENTS_PER_CONNECTION: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Output {
@@ -64,10 +60,8 @@ pub struct Options {
 
 /// Runs the selected benchmarks and prints the report. Returns false if a threshold was missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
-    std::fs::create_dir_all(&options.place.data)
-        .map_err(|e| BenchError::failed(&options.place.data.display().to_string(), e))?;
-    let sync =
-        machine::sync_cost(&options.place.data).map_err(|e| BenchError::failed("the disk", e))?;
+    std::fs::create_dir_all(&options.place.data).context(options.place.data.display())?;
+    let sync = machine::sync_cost(&options.place.data).context("the disk")?;
     let mut report = Report {
         peer: etcd::installed_version().map(|version| format!("etcd {version}")),
         rounds: options.rounds,
@@ -91,23 +85,20 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     report.load[1] = machine::load_average();
     match options.output {
         Output::Table => print!("{}", report.table()),
-        Output::Json => match serde_json::to_string_pretty(&report) {
-            Ok(text) => println!("{text}"),
-            Err(error) => return Err(BenchError::failed("the report", error)),
-        },
+        Output::Json => {
+            println!("{}", serde_json::to_string_pretty(&report).context("the report")?)
+        }
     }
     Ok(report.meets_thresholds())
 }
 
-/// Builds the given number of clients for one workload on one system.
-type ClientFactory<'a> = Box<dyn Fn(usize) -> Vec<Client> + 'a>;
-
-struct Workload<'a> {
+struct Workload {
     group: RowGroup,
     label: &'static str,
-    ours: ClientFactory<'a>,
-    peer: ClientFactory<'a>,
-    threshold: fn(usize, &crate::report::Ratios) -> Option<PerfThreshold>,
+    /// Each builds the given number of clients for one system.
+    ours: fn(&BenchCluster, usize) -> Vec<Client>,
+    peer: fn(&Etcd, usize) -> Vec<Client>,
+    threshold: fn(usize, &Ratios) -> Option<PerfThreshold>,
 }
 
 async fn run_on_loopback(options: &Options) -> Result<Vec<Row>, BenchError> {
@@ -119,16 +110,12 @@ async fn run_on_loopback(options: &Options) -> Result<Vec<Row>, BenchError> {
 
 async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec<Row>, BenchError> {
     let peer = Etcd::start_in_lab(&ours.lab, options.place.base_port).await?;
-    let peers = |load: fn(&Etcd, usize) -> Vec<Client>| -> ClientFactory<'_> {
-        let peer = peer.as_ref();
-        Box::new(move |count| peer.map(|peer| load(peer, count)).unwrap_or_default())
-    };
     let kinds = [
         Workload {
             group: RowGroup::Write,
             label: "committed write",
-            ours: Box::new(|count| ours.writers(count)),
-            peer: peers(|peer, count| peer.writers(count, write_bytes())),
+            ours: BenchCluster::writers,
+            peer: Etcd::writers,
             threshold: |clients, ratios| match clients {
                 1 => Some(PerfThreshold::at_most("p50 ≤ 0.8 ×", 0.8, ratios.p50)),
                 64 => Some(PerfThreshold::at_least("op/s ≥ 3 ×", 3.0, ratios.per_second)),
@@ -138,33 +125,32 @@ async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec
         Workload {
             group: RowGroup::Read,
             label: "linearizable read, by quorum",
-            ours: Box::new(|count| ours.readers(count, "linearizable")),
-            peer: peers(|peer, count| peer.readers(count)),
+            ours: |ours, count| ours.readers(count, "linearizable"),
+            peer: Etcd::readers,
             threshold: |_, _| None,
         },
         Workload {
             group: RowGroup::LeaseRead,
             label: "linearizable read, by lease",
-            ours: Box::new(|count| ours.readers(count, "lease")),
-            peer: peers(|peer, count| peer.readers(count)),
+            ours: |ours, count| ours.readers(count, "lease"),
+            peer: Etcd::readers,
             threshold: |_, _| None,
         },
         Workload {
             group: RowGroup::Streams,
             label: "committed write, HTTP/2 beside gRPC",
-            ours: Box::new(|count| ours.stream_writers(count, CLIENTS_PER_CONNECTION)),
-            peer: peers(|peer, count| {
-                peer.grpc_writers(count, write_bytes(), CLIENTS_PER_CONNECTION)
-            }),
-            threshold: |_, _| None,
+            ours: BenchCluster::stream_writers,
+            peer: Etcd::grpc_writers,
+            threshold: |clients, ratios| {
+                (clients == 64)
+                    .then(|| PerfThreshold::at_least("op/s ≥ 2 ×", 2.0, ratios.per_second))
+            },
         },
         Workload {
             group: RowGroup::Streams,
             label: "read by quorum, HTTP/2 beside gRPC",
-            ours: Box::new(|count| {
-                ours.stream_readers(count, CLIENTS_PER_CONNECTION, "linearizable")
-            }),
-            peer: peers(|peer, count| peer.grpc_readers(count, CLIENTS_PER_CONNECTION)),
+            ours: BenchCluster::stream_readers,
+            peer: Etcd::grpc_readers,
             threshold: |_, _| None,
         },
     ];
@@ -176,26 +162,23 @@ async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec
             for round in 0..options.rounds {
                 for turn in 0..2 {
                     if (round + turn) % 2 == 0 {
-                        our_rounds.0.push(
-                            load::run((kind.ours)(*clients), duration, ours.pids.clone()).await?,
-                        );
+                        let load = (kind.ours)(ours, *clients);
+                        our_rounds.0.push(load::run(load, duration, ours.pids.clone()).await?);
                     } else if let Some(peer) = &peer {
-                        peer_rounds.0.push(
-                            load::run((kind.peer)(*clients), duration, peer.pids.clone()).await?,
-                        );
+                        let load = (kind.peer)(peer, *clients);
+                        peer_rounds.0.push(load::run(load, duration, peer.pids.clone()).await?);
                     }
                 }
             }
             let ratios = peer.as_ref().map(|_| our_rounds.ratios_to(&peer_rounds));
-            rows.push(Row {
+            rows.push(print_progress(Row {
                 what: kind.label,
                 clients: *clients,
                 ours: our_rounds.medians(),
                 peer: peer.as_ref().map(|_| peer_rounds.medians()),
                 ratios,
                 floor: ratios.and_then(|ratios| (kind.threshold)(*clients, &ratios)),
-            });
-            print_row(rows.last());
+            }));
         }
     }
     Ok(rows)
@@ -221,20 +204,15 @@ async fn measure_wan_writes(
             rounds.push(load::run(ours.writers(*clients), duration, ours.pids.clone()).await?);
         }
         let figures = Rounds(rounds).medians();
-        let nearest_us = WAN_RTT_MS[0] as f64 * 1e3;
-        rows.push(Row {
+        let slowdown = figures.p50_us / (WAN_RTT_MS[0] as f64 * 1e3);
+        rows.push(print_progress(Row {
             what: "committed write, RTT 70/130/140 ms",
             clients: *clients,
             ours: figures,
             peer: None,
             ratios: None,
-            floor: Some(PerfThreshold::at_most(
-                "p50 ≤ 1.3 × nearest",
-                1.3,
-                figures.p50_us / nearest_us,
-            )),
-        });
-        print_row(rows.last());
+            floor: Some(PerfThreshold::at_most("p50 ≤ 1.3 × nearest", 1.3, slowdown)),
+        }));
     }
     Ok(rows)
 }
@@ -244,26 +222,19 @@ async fn start_cluster(
     name: &str,
     rtt_ms: [u64; 3],
 ) -> Result<BenchCluster, BenchError> {
-    BenchCluster::start(Settings {
-        lab: options.place.lab(name),
-        links: RegionLinks(rtt_ms.map(Duration::from_millis)),
-        clients: options.clients.iter().copied().max().unwrap_or(1),
-    })
-    .await
+    let clients = options.clients.iter().copied().max().unwrap_or(1);
+    BenchCluster::start(options.place.lab(name), rtt_ms, clients).await
 }
 
-/// Prints a result to stderr as progress, because the whole run takes minutes.
-fn print_row(row: Option<&Row>) {
-    if let Some(row) = row {
-        let ratio = row.ratios.map_or(String::new(), |r| {
-            format!("; beside the peer p50 {:.2} ×, op/s {:.2} ×", r.p50, r.per_second)
-        });
-        eprintln!(
-            "{}, {} clients: p50 {:.2} ms, {:.0} op/s{ratio}",
-            row.what,
-            row.clients,
-            row.ours.p50_us / 1e3,
-            row.ours.per_second
-        );
-    }
+/// Prints a result to stderr, because the whole run takes minutes, and returns it.
+fn print_progress(row: Row) -> Row {
+    let ratio = row.ratios.map_or(String::new(), |r| {
+        format!("; beside the peer p50 {:.2} ×, op/s {:.2} ×", r.p50, r.per_second)
+    });
+    let (p50_ms, per_second) = (row.ours.p50_us / 1e3, row.ours.per_second);
+    eprintln!(
+        "{}, {} clients: p50 {p50_ms:.2} ms, {per_second:.0} op/s{ratio}",
+        row.what, row.clients
+    );
+    row
 }

@@ -1,9 +1,10 @@
 //! Benchmarks copying cold table files between two regions: on loopback against a plain rsync daemon, and over a
 //! simulated WAN link.
 
-use crate::BenchError;
-use crate::machine::load_average;
-use crate::report::{PerfThreshold, median};
+use crate::links::start_link;
+use crate::machine::{elapsed_ms, load_average};
+use crate::report::{PerfThreshold, check_thresholds, median};
+use crate::{BenchError, BoxError, ResultExt};
 use clap::Args;
 use cryptorun_archive::version::DataFile;
 use cryptorun_client::session::state::SessionState;
@@ -12,13 +13,13 @@ use cryptorun_core::model::scope::{PartitionWrites, ScopeId, Tier};
 use cryptorun_core::model::session::WorkerAddresses;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_lab::wan::{HOLD_BYTES, PathSettings, RouteSettings, Wan, WanSettings};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::listener::{ListenerLimits, MtlsListener};
 use cryptorun_platform::pki::{Authority, Validity};
+use cryptorun_platform::random::{Random, SeededRandom};
 use cryptorun_platform::segments::Owner;
 use cryptorun_platform::tls::{Expect, Protocol, TlsFiles, TlsStore};
 use cryptorun_worker::replication::access::Access;
@@ -29,16 +30,13 @@ use cryptorun_worker::tiers::cold::copier::{Copier, MissingFile};
 use cryptorun_worker::tiers::cold::transfer::{FILES, FileServer};
 use cryptorun_worker::tiers::store::{self, TierStore};
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-
-type BoxError = Box<dyn Error + Send + Sync>;
 
 const CLUSTER: &str = "bench";
 const DOMAIN: &str = "bench.example";
@@ -71,17 +69,18 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     let measured = std::thread::spawn(move || -> Result<bool, BoxError> {
         tokio::runtime::Runtime::new()?.block_on(measure(&options))
     });
-    let measured = measured.join().unwrap_or_else(|_| Err("it panicked".into()));
-    measured.map_err(|error| BenchError::failed("copying", error))
+    measured.join().unwrap_or_else(|_| Err("it panicked".into())).context("copying")
 }
 
 async fn measure(options: &Options) -> Result<bool, BoxError> {
     let before = load_average();
+    Command::new("rsync").arg("--version").output().context("cannot run rsync, the baseline")?;
     drop(std::fs::remove_dir_all(&options.data));
     std::fs::create_dir_all(&options.data)?;
     let data = options.data.canonicalize()?;
-    let world = Fixture::new(&data)?;
-    let near = world.start_region(SOURCE_REGION, TARGET_REGION).await?;
+    let authority = Authority::new(DOMAIN, CLUSTER)?;
+    let start = async |name, other| Region::start(&data, &authority, name, other).await;
+    let near = start(SOURCE_REGION, TARGET_REGION).await?;
     let sizes = std::iter::repeat_n(SMALL_BYTES, SMALL_FILES).chain([LARGE_BYTES]);
     let files = near.write_random_files("2026-01-10", sizes)?;
     let many =
@@ -90,17 +89,15 @@ async fn measure(options: &Options) -> Result<bool, BoxError> {
     let (mut ours, mut rsync, mut read) = (Vec::new(), Vec::new(), Vec::new());
     let daemon = Rsync::start(&data.join(SOURCE_REGION))?;
     for round in 0..options.rounds {
-        let far = world.start_region(TARGET_REGION, SOURCE_REGION).await?;
+        let far = start(TARGET_REGION, SOURCE_REGION).await?;
         far.set_peer_address(&near, near.addr);
         ours.push(far.time_fetch(&files).await?);
         read.push(far.time_verify(&files)?);
         far.stop_and_delete()?;
-        if let Some(daemon) = &daemon {
-            rsync.push(daemon.copy("2026-01-10", &data.join(format!("rsync-{round}")))?);
-        }
+        rsync.push(daemon.copy("2026-01-10", &data.join(format!("rsync-{round}")))?);
     }
-    let far = world.start_region(TARGET_REGION, SOURCE_REGION).await?;
-    far.set_peer_address(&near, world.start_wan_link(near.addr).await?);
+    let far = start(TARGET_REGION, SOURCE_REGION).await?;
+    far.set_peer_address(&near, start_link(near.addr, WAN_RTT).await?);
     far.time_fetch(&many[..1]).await?; // Establishes the connection before timing starts.
     let (singly, together) = many[1..].split_at(SEQUENTIAL_FILES);
     let mut one = Vec::new();
@@ -109,7 +106,7 @@ async fn measure(options: &Options) -> Result<bool, BoxError> {
     }
     let (one, all) = (median(one), far.time_fetch(together).await?);
     let faster = one * together.len() as f64 / all;
-    let (ours, rsync) = (median(ours), median(rsync));
+    let (ours, rsync, read) = (median(ours), median(rsync), median(read));
     std::fs::remove_dir_all(&data)?;
 
     println!("| what | s |\n|---|---|");
@@ -117,28 +114,14 @@ async fn measure(options: &Options) -> Result<bool, BoxError> {
         "| {SMALL_FILES} files of 30 kB and one of 1 GiB, with TLS, hashes and syncs | {ours:.2} |"
     );
     println!("| the same by rsync from its daemon, without any of them | {rsync:.2} |");
-    println!(
-        "| all of them read to their ends and compared with their hashes | {:.2} |",
-        median(read)
-    );
+    println!("| all of them read to their ends and compared with their hashes | {read:.2} |");
     println!("| {} files of 3 kB with round trips of 150 ms | {all:.2} |", together.len());
     println!("| one of them alone | {one:.3} |");
-    println!("load {before:.1} before and {:.1} after", load_average());
     let bounds = [
         PerfThreshold::at_most("of rsync's time ≤ 2 ×", 2.0, ours / rsync),
         PerfThreshold::at_least("faster than one by one ≥ 10 ×", 10.0, faster),
     ];
-    for bound in &bounds {
-        let verdict = if bound.holds || bound.reached.is_nan() { "holds" } else { "missed" };
-        println!("{verdict}: {}: {:.2}", bound.text, bound.reached);
-    }
-    Ok(bounds.iter().all(|bound| bound.holds || bound.reached.is_nan()))
-}
-
-/// The data directory and CA that both regions share.
-struct Fixture {
-    data: PathBuf,
-    authority: Authority,
+    Ok(check_thresholds(before, &bounds))
 }
 
 struct Region {
@@ -153,22 +136,20 @@ fn scope() -> ScopeId {
     ScopeId::new(Tier::Cold, "global")
 }
 
-impl Fixture {
-    fn new(data: &Path) -> Result<Self, BoxError> {
-        Ok(Self { data: data.to_owned(), authority: Authority::new(DOMAIN, CLUSTER)? })
-    }
-
+impl Region {
     /// Starts a region with empty tables that serves its files to the region `other`.
-    async fn start_region(&self, name: &'static str, other: &str) -> Result<Region, BoxError> {
-        let data = self.data.join(name);
+    async fn start(
+        data: &Path,
+        authority: &Authority,
+        name: &'static str,
+        other: &str,
+    ) -> Result<Self, BoxError> {
+        let data = data.join(name);
         std::fs::create_dir_all(&data)?;
         let id = SpiffeId::new(DOMAIN, CLUSTER, Class::Worker, name, "w")?;
-        let leaf = self.authority.issue_with_hosts(
-            &id,
-            &["localhost"],
-            Validity::from_now(Duration::from_secs(3600)),
-        )?;
-        leaf.write(&self.authority, &data.join("pki"))?;
+        let validity = Validity::from_now(Duration::from_secs(3600));
+        let leaf = authority.issue_with_hosts(&id, &["localhost"], validity)?;
+        leaf.write(authority, &data.join("pki"))?;
         let tls = TlsStore::load(TlsFiles::in_folder(&data.join("pki")))?;
         let platform = Platform::real(data.clone());
         let own = RegionName::from(name);
@@ -199,70 +180,21 @@ impl Fixture {
         let listener = MtlsListener::bind(any, server, ListenerLimits::default()).await?;
         let (addr, stop) = (listener.addr(), CancellationToken::new());
         tokio::spawn(serve_framed(listener, Arc::new(service), stop.clone()));
-        Ok(Region { name, data, addr, copier, stop })
+        Ok(Self { name, data, addr, copier, stop })
     }
 
-    /// Starts a simulated WAN link to `to` and returns the address to connect to.
-    async fn start_wan_link(&self, to: SocketAddr) -> Result<SocketAddr, BoxError> {
-        let route = RouteSettings {
-            from: TARGET_REGION.to_owned(),
-            to: SOURCE_REGION.to_owned(),
-            purpose: "data".to_owned(),
-            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
-            target: to,
-        };
-        let settings = WanSettings {
-            paths: PathSettings::both_directions(TARGET_REGION, SOURCE_REGION, WAN_RTT, None)
-                .into(),
-            routes: vec![route],
-            control: None,
-            hold_bytes: HOLD_BYTES,
-            clock: Arc::new(SystemClock),
-        };
-        let wan = Wan::bind(settings).await?;
-        let listens = wan.links().status().into_iter().flat_map(|link| link.routes).next();
-        let listens = listens.ok_or("the network has no route")?.listen;
-        tokio::spawn(wan.run(CancellationToken::new()));
-        Ok(listens)
-    }
-}
-
-fn directive_with_peer(other: &str, data: String) -> Directive {
-    let addresses = WorkerAddresses { data, ..WorkerAddresses::default() };
-    Directive {
-        members: Vec::new(),
-        validate: None,
-        merged_at: None,
-        retention: None,
-        scope: scope(),
-        rev: 1,
-        want: Want::Idle,
-        epochs: Vec::new(),
-        peers: vec![DirectivePeer { region: other.into(), worker: "w".to_owned(), addresses }],
-        reconcile: None,
-        partition_writes: PartitionWrites::Stop,
-        quarantined: Vec::new(),
-        residency: None,
-        cluster_version: 3,
-    }
-}
-
-impl Region {
     /// Writes incompressible pseudo-random files of the given sizes.
     fn write_random_files(
         &self,
         date: &str,
         sizes: impl Iterator<Item = usize>,
     ) -> Result<Vec<DataFile>, BoxError> {
-        let mut state = 0x9E37_79B9_7F4A_7C15_u64;
+        let random = SeededRandom::new(1);
         let (mut files, mut written) = (Vec::new(), Vec::new());
         for size in sizes {
             let mut bytes = Vec::with_capacity(size + 8);
             while bytes.len() < size {
-                state ^= state << 13;
-                state ^= state >> 7;
-                state ^= state << 17;
-                bytes.extend(state.to_le_bytes());
+                bytes.extend(random.next_u64().to_le_bytes());
             }
             bytes.truncate(size);
             let file = DataFile {
@@ -290,20 +222,43 @@ impl Region {
         let files = files.iter().map(|file| MissingFile::new(TRADES, file.clone())).collect();
         let begun = SystemClock.boot();
         self.copier.fetch_missing(files, None).await?;
-        Ok((SystemClock.boot() - begun).as_secs_f64())
+        Ok(elapsed_ms(begun) / 1e3)
     }
 
     /// Checks `files` against their hashes and returns the elapsed seconds.
     fn time_verify(&self, files: &[DataFile]) -> Result<f64, BoxError> {
         let begun = SystemClock.boot();
         let damaged = self.copier.folder.damaged(TRADES, files.to_vec())?;
-        let took = (SystemClock.boot() - begun).as_secs_f64();
-        if damaged.is_empty() { Ok(took) } else { Err("a file is damaged".into()) }
+        if damaged.is_empty() {
+            Ok(elapsed_ms(begun) / 1e3)
+        } else {
+            Err("a file is damaged".into())
+        }
     }
 
     fn stop_and_delete(self) -> Result<(), BoxError> {
         self.stop.cancel();
         Ok(std::fs::remove_dir_all(&self.data)?)
+    }
+}
+
+fn directive_with_peer(other: &str, data: String) -> Directive {
+    let addresses = WorkerAddresses { data, ..WorkerAddresses::default() };
+    Directive {
+        members: Vec::new(),
+        validate: None,
+        merged_at: None,
+        retention: None,
+        scope: scope(),
+        rev: 1,
+        want: Want::Idle,
+        epochs: Vec::new(),
+        peers: vec![DirectivePeer { region: other.into(), worker: "w".to_owned(), addresses }],
+        reconcile: None,
+        partition_writes: PartitionWrites::Stop,
+        quarantined: Vec::new(),
+        residency: None,
+        cluster_version: 3,
     }
 }
 
@@ -314,13 +269,7 @@ struct Rsync {
 }
 
 impl Rsync {
-    /// Starts the daemon. Returns `None` if rsync is not installed.
-    fn start(region: &Path) -> Result<Option<Self>, BoxError> {
-        let known = Command::new("rsync").arg("--version").stdout(Stdio::null()).status();
-        if !known.is_ok_and(|status| status.success()) {
-            println!("rsync is not installed: its figures are left out");
-            return Ok(None);
-        }
+    fn start(region: &Path) -> Result<Self, BoxError> {
         let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
         let settings = region.join("rsyncd.conf");
         let tables = region.join("cold-global").join(TRADES);
@@ -334,7 +283,7 @@ impl Rsync {
         let listens = ["--daemon", "--no-detach", "--address=127.0.0.1", &port_is, &config];
         let child = Command::new("rsync").args(listens).spawn()?;
         std::thread::sleep(Duration::from_millis(500)); // rsync does not signal when it is listening.
-        Ok(Some(Self { child, port }))
+        Ok(Self { child, port })
     }
 
     /// Copies one day's files and returns the elapsed seconds.
@@ -342,7 +291,7 @@ impl Rsync {
         let from = format!("rsync://127.0.0.1:{}/trades/date={day}/", self.port);
         let begun = SystemClock.boot();
         let copied = Command::new("rsync").arg("-a").arg(from).arg(to).status()?;
-        let took = (SystemClock.boot() - begun).as_secs_f64();
+        let took = elapsed_ms(begun) / 1e3;
         if !copied.success() {
             return Err(format!("rsync ended with {copied}").into());
         }

@@ -1,9 +1,9 @@
 //! Benchmarks the cost of live trades: first the event log alone, then three workers that ingest a busy market.
 
-use crate::BenchError;
-use crate::machine::{cpu_us, load_average, resident_mib};
+use crate::machine::{cpu_us, elapsed_ms, load_average, own_pid, resident_mib};
 use crate::ours::{self, BenchLabArgs};
-use crate::report::PerfThreshold;
+use crate::report::{PerfThreshold, check_thresholds};
+use crate::{BenchError, ResultExt};
 use clap::Args;
 use cryptorun_core::wire::{HotQuote, HotStream};
 use cryptorun_lab::demo::operator::Operator;
@@ -13,7 +13,7 @@ use cryptorun_platform::disk::RealDisk;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_worker::ingest::feed::{FeedEvent, Via};
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
-use cryptorun_worker::storage::event_log::{EventLog, EventLogError, EventLogSettings};
+use cryptorun_worker::storage::event_log::{Consumer, EventLog, EventLogError, EventLogSettings};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,6 @@ const EVENTS_PER_MINUTE: u64 = EVENTS / 60;
 /// Events per append, about as many as a feed receives during one disk sync.
 const BATCH_SIZE: u64 = 1_024;
 const READ_BYTES: usize = 1 << 20;
-const SECS_PER_HOUR: f64 = 3600.0;
 /// Time allowed for the workers to load their order books after starting.
 const BOOK_LOAD_TIMEOUT: Duration = Duration::from_secs(180);
 /// The trade rate, per second, at which a worker stores about 100 MB an hour.
@@ -47,47 +46,27 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = load_average();
     let log = options.place.data.join("events");
     let EventLogResults { events_per_cpu_sec, open_ms: [young, old] } =
-        measure_event_log(&log).await.map_err(|e| BenchError::failed("the log", e))?;
-    let WorkerUsage { stored_bytes_per_sec, sent_bytes_per_sec, .. } =
-        measure_at_trade_rate(&options, options.trades).await?;
-    let WorkerUsage { stored_bytes_per_sec: less, cores, .. } =
-        measure_at_trade_rate(&options, TRADE_RATE_FOR_100_MB).await?;
-    let megabytes = |stored_bytes_per_sec: f64| stored_bytes_per_sec * SECS_PER_HOUR / 1e6;
+        measure_event_log(&log).await.context("the log")?;
+    let busy = measure_at_trade_rate(&options, options.trades).await?;
+    let usual = measure_at_trade_rate(&options, TRADE_RATE_FOR_100_MB).await?;
+    let (stored, percent) = (usual.stored_mb_per_hour, 100.0 * usual.cores);
     println!("| what | |\n|---|---|");
     println!("| events a second through the event log, one core | {events_per_cpu_sec:.0} |");
     println!("| it opens after a minute, after an hour | {young:.1} ms, {old:.1} ms |");
-    println!(
-        "| events that a worker stores, MB an hour | {:.0} |",
-        megabytes(stored_bytes_per_sec)
-    );
-    println!(
-        "| sent between two regions, both ways | {:.1} % of that |",
-        100.0 * sent_bytes_per_sec / stored_bytes_per_sec
-    );
-    println!(
-        "| CPU of a worker at {:.0} MB an hour | {:.1} % of a core |",
-        megabytes(less),
-        100.0 * cores
-    );
-    println!("load {before:.1} before and {:.1} after", load_average());
+    println!("| events that a worker stores, MB an hour | {:.0} |", busy.stored_mb_per_hour);
+    println!("| sent between two regions, both ways | {:.1} % of that |", 100.0 * busy.sent_ratio);
+    println!("| CPU of a worker at {stored:.0} MB an hour | {percent:.1} % of a core |");
     let bounds = [
         PerfThreshold::at_least(
             "events a second through the log ≥ 100 000",
-            100_000.0,
+            1e5,
             events_per_cpu_sec,
         ),
         PerfThreshold::at_most("an hour's log opens in ≤ 100 ms", 100.0, old),
-        PerfThreshold::at_most(
-            "sent beside stored ≤ 0.1",
-            0.1,
-            sent_bytes_per_sec / stored_bytes_per_sec,
-        ),
-        PerfThreshold::at_most("cores at 100 MB an hour ≤ 0.02", 0.02, cores),
+        PerfThreshold::at_most("sent beside stored ≤ 0.1", 0.1, busy.sent_ratio),
+        PerfThreshold::at_most("cores at 100 MB an hour ≤ 0.02", 0.02, usual.cores),
     ];
-    for bound in bounds.iter().filter(|bound| !bound.holds) {
-        println!("missed: {}: {:.3}", bound.text, bound.reached);
-    }
-    Ok(bounds.iter().all(|bound| bound.holds))
+    Ok(check_thresholds(before, &bounds))
 }
 
 struct EventLogResults {
@@ -100,26 +79,26 @@ struct EventLogResults {
 async fn measure_event_log(folder: &Path) -> Result<EventLogResults, Box<dyn std::error::Error>> {
     drop(std::fs::remove_dir_all(folder));
     std::fs::create_dir_all(folder)?;
-    let own = i32::try_from(std::process::id())?;
     let (mut took, mut open_ms) = (0, [0.0; 2]);
     for (ids, open_ms) in
         [0..EVENTS_PER_MINUTE, EVENTS_PER_MINUTE..EVENTS].into_iter().zip(&mut open_ms)
     {
         let event_log = open(folder)?;
         let mut consumer = event_log.consumer("warm/global")?;
-        let begun = cpu_us(&[own]);
+        let begun = cpu_us(&[own_pid()]);
         for first in ids.clone().step_by(usize::try_from(BATCH_SIZE)?) {
-            let events: Vec<FeedEvent> =
-                (first..ids.end.min(first + BATCH_SIZE)).map(trade).collect();
+            let batch = first..ids.end.min(first + BATCH_SIZE);
+            let events: Vec<_> =
+                batch.map(|id| trade(id, 1_766_000_000_000_000 + id * 100)).collect();
             event_log.append(&events).await?;
             let read = read_all(&mut consumer)?;
             assert_eq!(read, events.len(), "every appended event is read");
         }
-        took += cpu_us(&[own]) - begun;
+        took += cpu_us(&[own_pid()]) - begun;
         event_log.close().await?;
         let begun = SystemClock.boot();
         let event_log = open(folder)?;
-        *open_ms = (SystemClock.boot() - begun).as_secs_f64() * 1e3;
+        *open_ms = elapsed_ms(begun);
         event_log.close().await?;
     }
     std::fs::remove_dir_all(folder)?;
@@ -135,9 +114,7 @@ fn open(folder: &Path) -> Result<EventLog, EventLogError> {
     Ok(event_log)
 }
 
-fn read_all(
-    consumer: &mut cryptorun_worker::storage::event_log::Consumer,
-) -> Result<usize, EventLogError> {
+fn read_all(consumer: &mut Consumer) -> Result<usize, EventLogError> {
     let mut count = 0;
     loop {
         let events = consumer.poll(READ_BYTES)?;
@@ -147,12 +124,17 @@ fn read_all(
     }
 }
 
-fn trade(id: u64) -> FeedEvent {
-    let symbol = "BTC/USD".parse().unwrap_or_else(|_| unreachable!("a symbol"));
+/// Returns the source of all generated trades.
+pub fn btc_usd() -> Source {
+    let symbol = "BTC/USD".parse().unwrap_or_else(|_| unreachable!("the symbol is valid"));
+    Source { venue: VenueId::Kraken, symbol }
+}
+
+pub fn trade(id: u64, at_us: u64) -> FeedEvent {
     let trade = Trade {
-        source: Source { venue: VenueId::Kraken, symbol },
+        source: btc_usd(),
         id,
-        at_us: 1_766_000_000_000_000 + id * 100,
+        at_us,
         price: 871_234 + (id % 1_000) as i64,
         qty: 1_500_000,
         price_scale: 1,
@@ -165,9 +147,9 @@ fn trade(id: u64) -> FeedEvent {
 /// Resource use of the workers while they ingest the simulated market.
 pub struct WorkerUsage {
     /// Average over the workers.
-    pub stored_bytes_per_sec: f64,
-    /// Bytes sent per second between one pair of regions, in both directions.
-    pub sent_bytes_per_sec: f64,
+    pub stored_mb_per_hour: f64,
+    /// Bytes sent between one pair of regions, in both directions, per byte that a worker stores.
+    pub sent_ratio: f64,
     /// Average number of CPU cores that a worker uses.
     pub cores: f64,
     /// Resident memory of the largest worker.
@@ -221,25 +203,23 @@ async fn wait_for_books(lab: &Lab, ana: &Operator) -> Result<(), BenchError> {
 
 async fn measure_workers(lab: &Lab, span: Duration) -> Result<WorkerUsage, BenchError> {
     let ana = Operator::new(lab, "ana")?;
-    let children = lab.supervisor.status().into_iter();
-    let workers: Vec<i32> =
-        children.filter(|it| it.role == "worker").filter_map(|it| it.pid).collect();
+    let workers = ours::pids_of(lab, "worker");
     wait_for_books(lab, &ana).await?;
     tokio::time::sleep(Duration::from_secs(10)).await; // Lets the remaining startup work finish.
     let sample = async || (tiers::traffic(lab, &ana).await, cpu_us(&workers), SystemClock.boot());
-    let ((stored_bytes_per_sec, sent), cpu, begun) = sample().await;
+    let ((stored, sent), cpu, begun) = sample().await;
     tokio::time::sleep(span).await;
     let ((stored_after, sent_after), cpu_after, ended) = sample().await;
     let worker = lab.sites[0].worker_api.to_string();
     let streams = ana.get_from_worker::<Vec<HotStream>>(&worker, "/v1/hot/streams").await;
-    let streams = streams.map_err(|error| BenchError::bad_response("a worker", error))?;
+    let streams = streams.response_of("a worker")?;
     let complete_sources =
         streams.iter().filter(|it| it.last.is_some() && it.missing.is_empty()).count();
     let (secs, count) = ((ended - begun).as_secs_f64(), workers.len().max(1) as f64);
-    // Three regions form three pairs, so `count` is also the number of region pairs.
+    // Three regions form three pairs, so the ratio of the totals is also that of one pair to one worker.
     Ok(WorkerUsage {
-        stored_bytes_per_sec: (stored_after - stored_bytes_per_sec) as f64 / secs / count,
-        sent_bytes_per_sec: (sent_after - sent) as f64 / secs / count,
+        stored_mb_per_hour: (stored_after - stored) as f64 / secs / count * 3600.0 / 1e6,
+        sent_ratio: (sent_after - sent) as f64 / (stored_after - stored) as f64,
         cores: (cpu_after - cpu) as f64 / 1e6 / secs / count,
         complete_sources,
         max_resident_mib: workers.iter().filter_map(|pid| resident_mib(*pid)).fold(0.0, f64::max),

@@ -6,12 +6,13 @@
 
 mod fresh;
 
-use crate::BenchError;
 use crate::etcd::Etcd;
-use crate::machine;
 use crate::ours::{self, BenchCluster, BenchLabArgs};
+use crate::{BenchError, ResultExt, machine};
 use clap::Args;
-use cryptorun_lab::demo::{DemoOptions, RegionLinks};
+use cryptorun_lab::demo::DemoOptions;
+use cryptorun_lab::protocol::KillSignal;
+use cryptorun_lab::supervisor::Supervisor;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use futures_util::future::select_all;
 use std::future::Future;
@@ -63,12 +64,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 }
 
 async fn measure_leader_loss(options: &Options) -> Result<bool, BenchError> {
-    let ours = BenchCluster::start(ours::Settings {
-        lab: options.place.lab("failover"),
-        links: RegionLinks([Duration::ZERO; 3]),
-        clients: 1,
-    })
-    .await?;
+    let ours = BenchCluster::start(options.place.lab("failover"), [0; 3], 1).await?;
     let measured = kill_leaders(options, &ours).await;
     ours.lab.stop().await;
     let (own, peer) = measured?;
@@ -106,17 +102,15 @@ async fn kill_leaders(
 
 /// Kills `process`, returns the time until the first probe succeeds, and restarts the process.
 async fn time_recovery(
-    supervisor: &cryptorun_lab::supervisor::Supervisor,
+    supervisor: &Supervisor,
     process: &str,
     probes: Vec<Probe>,
 ) -> Result<Duration, BenchError> {
-    use cryptorun_lab::protocol::KillSignal;
-    let broken = |e| BenchError::failed(process, e);
     let lost = SystemClock.boot();
-    supervisor.kill(process, KillSignal::Kill, true).map_err(broken)?;
+    supervisor.kill(process, KillSignal::Kill, true).context(process)?;
     let first = tokio::time::timeout(RECOVERY_TIMEOUT, select_all(probes)).await;
     let took = SystemClock.boot() - lost;
-    supervisor.start_again(process).map_err(broken)?;
+    supervisor.start_again(process).context(process)?;
     first.map(|_| took).map_err(|_| BenchError::bad_response(process, "no new leader took over"))
 }
 
@@ -149,17 +143,12 @@ async fn measure_fresh_candles(options: &Options) -> Result<bool, BenchError> {
     Ok(own <= 3_000.0)
 }
 
-/// Prints the median and range of `took`, and returns the median in ms.
+/// Prints the median and range of `took`, which must not be empty, and returns the median in ms.
 fn print_median(label: &str, took: &[Duration]) -> f64 {
     let mut ms: Vec<f64> = took.iter().map(|took| took.as_secs_f64() * 1e3).collect();
     ms.sort_by(f64::total_cmp);
-    let median = crate::report::median(ms.clone());
-    let (least, most) = (ms.first().copied(), ms.last().copied());
-    println!(
-        "{label}: median {median:.0} ms of {}, {:.0} to {:.0}",
-        ms.len(),
-        least.unwrap_or(f64::NAN),
-        most.unwrap_or(f64::NAN)
-    );
+    let (least, most) = (ms[0], ms[ms.len() - 1]);
+    let median = crate::report::median(ms);
+    println!("{label}: median {median:.0} ms of {}, {least:.0} to {most:.0}", took.len());
     median
 }

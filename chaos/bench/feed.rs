@@ -5,9 +5,9 @@
 
 use crate::BenchError;
 use crate::events::{self, WorkerUsage};
-use crate::machine::{cpu_us, load_average};
+use crate::machine::{cpu_us, load_average, own_pid};
 use crate::ours::BenchLabArgs;
-use crate::report::{PerfThreshold, median};
+use crate::report::{PerfThreshold, check_thresholds, median};
 use clap::Args;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_lab::demo::DemoOptions;
@@ -19,7 +19,7 @@ use cryptorun_worker::ingest::feed::{FeedEvent, FeedReport};
 use cryptorun_worker::ingest::intake::{Intake, IntakeAction, Now};
 use cryptorun_worker::ingest::kraken::Kraken;
 use cryptorun_worker::ingest::kraken::checksum::book_checksum;
-use cryptorun_worker::ingest::model::{Level, Symbol};
+use cryptorun_worker::ingest::model::Level;
 use cryptorun_worker::ingest::sequence::ResumePoints;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -56,11 +56,10 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = load_average();
     let frames = frames();
     let bytes: usize = frames.iter().map(String::len).sum();
-    let own = i32::try_from(std::process::id()).map_err(|e| BenchError::failed("a process", e))?;
     let per_second = |work: &mut dyn FnMut()| {
-        let begun = cpu_us(&[own]);
+        let begun = cpu_us(&[own_pid()]);
         work();
-        frames.len() as f64 * 1e6 / (cpu_us(&[own]) - begun).max(1) as f64
+        frames.len() as f64 * 1e6 / (cpu_us(&[own_pid()]) - begun).max(1) as f64
     };
     let (mut ours, mut peer) = (Vec::new(), Vec::new());
     for _ in 0..options.rounds {
@@ -69,10 +68,8 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
         let proven: u64 = report.symbols.values().map(|symbol| symbol.checksums_passed).sum();
         let trades: u64 = report.symbols.values().map(|symbol| symbol.trades).sum();
         if proven + trades != frames.len() as u64 {
-            return Err(BenchError::bad_response(
-                "the intake",
-                format!("{proven} books, {trades} trades"),
-            ));
+            let counted = format!("{proven} books, {trades} trades");
+            return Err(BenchError::bad_response("the intake", counted));
         }
         peer.push(per_second(&mut || {
             frames.iter().for_each(|frame| assert!(black_box(parse_with_serde(frame)).is_some()))
@@ -83,36 +80,24 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     println!("| decoded, in the book, proven by checksum | {ours:.0} |");
     println!("| serde_json into fixed point alone | {peer:.0} |");
     let wide = DemoOptions { all_venues: true, pairs: options.pairs, ..options.place.lab("wide") };
-    let WorkerUsage {
-        cores,
-        max_resident_mib,
-        stored_bytes_per_sec,
-        sent_bytes_per_sec,
-        complete_sources,
-    } = events::run_and_measure_workers(wide, Duration::from_secs(options.secs)).await?;
+    let WorkerUsage { cores, max_resident_mib, stored_mb_per_hour, sent_ratio, complete_sources } =
+        events::run_and_measure_workers(wide, Duration::from_secs(options.secs)).await?;
     println!("\n| a worker with {} pairs at each of four venues | |\n|---|---|", options.pairs);
     println!("| CPU | {:.1} % of a core |", 100.0 * cores);
     println!("| memory | {max_resident_mib:.0} MiB |");
     println!("| pairs without a gap, of {} | {complete_sources} |", 4 * u32::from(options.pairs));
-    println!("| stored | {:.0} MB an hour |", stored_bytes_per_sec * 3600.0 / 1e6);
-    println!(
-        "| sent between two regions, both ways | {:.1} % of that |",
-        100.0 * sent_bytes_per_sec / stored_bytes_per_sec
-    );
-    println!("load {before:.1} before and {:.1} after", load_average());
+    println!("| stored | {stored_mb_per_hour:.0} MB an hour |");
+    println!("| sent between two regions, both ways | {:.1} % of that |", 100.0 * sent_ratio);
     let bounds = [
         PerfThreshold::at_least("frames a second ≥ 0.7 million", 700_000.0, ours),
         PerfThreshold::at_most("cores ≤ 0.1", 0.1, cores),
         PerfThreshold::at_most("MiB ≤ 200", 200.0, max_resident_mib),
     ];
-    for bound in bounds.iter().filter(|bound| !bound.holds) {
-        println!("missed: {}: {:.3}", bound.text, bound.reached);
-    }
-    Ok(bounds.iter().all(|bound| bound.holds))
+    Ok(check_thresholds(before, &bounds))
 }
 
 fn run_intake(frames: &[String]) -> FeedReport {
-    let symbol: Symbol = "BTC/USD".parse().unwrap_or_else(|_| unreachable!("a symbol"));
+    let symbol = events::btc_usd().symbol;
     let venue = Box::new(Kraken::new(DEPTH as u16));
     let mut intake = Intake::new(venue, &[symbol], DEPTH, &ResumePoints::new());
     let now = Now { boot: BootTime(1), wall: WallTime(NOW_MS) };

@@ -8,7 +8,8 @@ mod history;
 pub mod worker;
 
 use crate::ours::BenchLabArgs;
-use crate::{BenchError, machine};
+use crate::report::median;
+use crate::{BenchError, ResultExt, machine};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -47,6 +48,18 @@ impl AllowedGrowth {
             Self::Linear => 13.0,
         }
     }
+}
+
+/// A row's label, its allowed growth, and how its value is obtained.
+type RowSpec<T> = (&'static str, AllowedGrowth, T);
+
+/// Returns the rows for `specs`, each with the medians of the samples of both sizes.
+fn median_rows<M>(specs: Vec<RowSpec<fn(&M) -> f64>>, samples: &[Vec<M>]) -> Vec<Row> {
+    let values =
+        |metric| [0, 1].map(|size: usize| median(samples[size].iter().map(metric).collect()));
+    let row =
+        |(label, allowed_growth, metric)| Row { label, values: values(metric), allowed_growth };
+    specs.into_iter().map(row).collect()
 }
 
 /// One metric, measured at both sizes.
@@ -89,9 +102,11 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns whether `--rows` selects the row. Data for unselected rows is not generated.
-    pub fn selects_row(&self, label: &str) -> bool {
-        self.rows.is_empty() || self.rows.iter().any(|word| label.contains(word.as_str()))
+    /// Returns the rows that `--rows` selects. Data for the other rows is not generated.
+    fn select<T: Copy>(&self, rows: &[RowSpec<T>]) -> Vec<RowSpec<T>> {
+        let is_selected =
+            |label: &str| self.rows.is_empty() || self.rows.iter().any(|word| label.contains(word));
+        rows.iter().copied().filter(|(label, ..)| is_selected(label)).collect()
     }
 }
 
@@ -99,10 +114,14 @@ impl Options {
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     if let Some(folder) = &options.look {
         let figures = match folder.join(history::SCOPE_DIR).exists() {
-            true => serde_json::to_string(&history::measure_folder(folder).await?),
-            false => serde_json::to_string(&worker::measure_folder(folder).await?),
+            true => serde_json::to_string(
+                &history::measure_folder(folder).await.context("the history")?,
+            ),
+            false => {
+                serde_json::to_string(&worker::measure_folder(folder).await.context("the candles")?)
+            }
         };
-        println!("{}", figures.map_err(|error| BenchError::failed("the figures", error))?);
+        println!("{}", figures.context("the figures")?);
         return Ok(true);
     }
     if !options.batch_gb.is_empty() {

@@ -3,7 +3,9 @@
 //! Runs in one process without disk or network, whose cost does not depend on the number of leases. Each renewal parses
 //! the request, encodes and decodes the log entry, applies it, hashes the changed records and encodes the response.
 
-use crate::BenchError;
+use crate::ours::BenchLabArgs;
+use crate::report::median;
+use crate::{BenchError, ResultExt};
 use clap::Args;
 use cryptorun_control::settings::read_cluster;
 use cryptorun_core::controller::directive::for_session;
@@ -12,7 +14,7 @@ use cryptorun_core::model::command::{Command, CommandResult, Entry, Found, Outco
 use cryptorun_core::model::config::{ClusterConfig, ClusterId};
 use cryptorun_core::model::record::{Record, RecordKey};
 use cryptorun_core::model::report::{ScopeReport, WorkerReport};
-use cryptorun_core::model::scope::{Epoch, Lease, Phase, Scope, ScopeId, Tier};
+use cryptorun_core::model::scope::{Epoch, Lease, Phase, Scope, ScopeId, ScopePolicy, Tier};
 use cryptorun_core::model::session::{Session, SessionKey};
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::position::{Hash, Position};
@@ -24,7 +26,6 @@ use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_raft::state_machine::StateHasher;
 use cryptorun_raft::types::Payload;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// Renewals per round: one per lease at the largest default lease count.
@@ -38,35 +39,22 @@ pub struct Options {
     /// Number of rounds; each measures every lease count
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Working directory; emptied first
-    #[arg(long, default_value = "target/bench")]
-    data: PathBuf,
-    /// First port of the range to use
-    #[arg(long, default_value_t = 19_400)]
-    base_port: u16,
+    #[command(flatten)]
+    place: BenchLabArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if the threshold is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let config = config(&options).await?;
-    let mut fixture: Vec<LeaseFixture> = options
-        .leases
-        .iter()
-        .map(|count| LeaseFixture::new(&config, *count))
-        .collect::<Result<_, _>>()?;
+    let fixture = options.leases.iter().map(|count| LeaseFixture::new(&config, *count));
+    let mut fixture = fixture.collect::<Result<Vec<_>, _>>()?;
     let mut took = vec![Vec::new(); fixture.len()];
     for _ in 0..options.rounds {
         for (fixture, took) in fixture.iter_mut().zip(&mut took) {
-            took.push(fixture.round()?);
+            took.push(fixture.round()?.as_secs_f64() * 1e6 / RENEWALS as f64);
         }
     }
-    let medians: Vec<f64> = took
-        .iter_mut()
-        .map(|rounds| {
-            rounds.sort_unstable();
-            rounds[rounds.len() / 2].as_secs_f64() * 1e6 / RENEWALS as f64
-        })
-        .collect();
+    let medians: Vec<f64> = took.into_iter().map(median).collect();
     println!("| leases held | µs a renewal | beside {} |\n|---|---|---|", options.leases[0]);
     for (count, us) in options.leases.iter().zip(&medians) {
         println!("| {count} | {us:.2} | {:.2} × |", us / medians[0]);
@@ -76,19 +64,15 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 
 /// Returns the configuration in the demo's `cluster.yaml`.
 async fn config(options: &Options) -> Result<ClusterConfig, BenchError> {
-    let (program, data) = (PathBuf::from("cryptorun"), options.data.join("leases"));
-    let lab = Lab::prepare(&DemoOptions {
-        live: true, // No simulated venue is needed.
-        ..DemoOptions::lab(program, data, options.base_port)
-    })
-    .await?;
-    let config = read_cluster(&lab.folder.join("cluster.yaml"))
-        .map_err(|e| BenchError::failed("cluster.yaml", e));
+    // `live` leaves out the simulated venue.
+    let lab = Lab::prepare(&DemoOptions { live: true, ..options.place.lab("leases") }).await?;
+    let config = read_cluster(&lab.folder.join("cluster.yaml")).context("cluster.yaml");
     lab.stop().await;
     config
 }
 
 /// A state machine with many sessions that hold one lease each.
+#[derive(Default)]
 struct LeaseFixture {
     machine: Machine,
     index: u64,
@@ -117,7 +101,7 @@ impl Worker {
             ..WorkerReport::default()
         };
         let request = RenewRequest { cluster: CLUSTER, seq: self.seq, report };
-        serde_json::to_vec(&request).map_err(|error| BenchError::failed("a request", error))
+        serde_json::to_vec(&request).context("a request")
     }
 }
 
@@ -127,14 +111,7 @@ const TOKEN: Token = Token { incarnation: 0, epoch: 1 };
 
 impl LeaseFixture {
     fn new(config: &ClusterConfig, count: usize) -> Result<Self, BenchError> {
-        let mut this = Self {
-            machine: Machine::default(),
-            index: 0,
-            sessions: Vec::new(),
-            unsaved: BTreeSet::new(),
-            hash: Hash::ZERO,
-            hashed: Vec::new(),
-        };
+        let mut this = Self::default();
         let policy = config.scopes.values().next().cloned();
         let policy = policy.ok_or_else(|| BenchError::failed("cluster.yaml", "it has no scope"))?;
         let scope_of = |n| ScopeId::new(Tier::Warm, &format!("group-{n}"));
@@ -169,13 +146,12 @@ impl LeaseFixture {
         // 20 entries per millisecond, the rate of a busy leader.
         let stamp = Stamp { log: LogTime(1_000 + self.index / 20), wall: WallTime(0) };
         let entry = Entry { stamp, actor, via: None, request: None, command };
-        let to_error = |error| BenchError::failed("an entry", error);
-        let sent = Payload::new(entry).map_err(to_error)?;
-        let taken = Payload::decode(sent.bytes()).map_err(to_error)?;
+        let sent = Payload::new(entry).context("an entry")?;
+        let taken = Payload::decode(sent.bytes()).context("an entry")?;
         let applied = self.machine.apply(self.index, taken.entry());
         let mut chain = StateHasher::after(self.hash, self.index, &mut self.hashed);
         for key in applied.changed {
-            chain.add_record(&self.machine, &key).map_err(to_error)?;
+            chain.add_record(&self.machine, &key).context("an entry")?;
             self.unsaved.insert(key);
         }
         self.hash = chain.finish();
@@ -199,8 +175,7 @@ impl LeaseFixture {
     fn renew(&mut self, n: usize, body: &[u8]) -> Result<(), BenchError> {
         let worker = &self.sessions[n];
         let (key, known) = (worker.key.clone(), worker.directives_index);
-        let RenewRequest { seq, report, .. } =
-            serde_json::from_slice(body).map_err(|error| BenchError::failed("a request", error))?;
+        let RenewRequest { seq, report, .. } = serde_json::from_slice(body).context("a request")?;
         let renew = Renew { session: key.clone(), seq, report };
         let answer = self.apply(Actor::Worker(key.worker.to_string()), Command::Renew(renew))?;
         let renewed = match answer {
@@ -218,7 +193,7 @@ impl LeaseFixture {
         let answer =
             RenewAnswer { index, wall, renewed, directed, directives, people, assignment: None };
         let written = serde_json::to_vec(&answer);
-        written.map(drop).map_err(|error| BenchError::failed("an answer", error))
+        written.map(drop).context("an answer")
     }
 }
 
@@ -236,12 +211,7 @@ fn session(key: &SessionKey, n: usize) -> Session {
     }
 }
 
-fn leased_scope(
-    id: &ScopeId,
-    policy: cryptorun_core::model::scope::ScopePolicy,
-    holder: &SessionKey,
-    n: usize,
-) -> Scope {
+fn leased_scope(id: &ScopeId, policy: ScopePolicy, holder: &SessionKey, n: usize) -> Scope {
     let now = LogTime(1_000);
     let mut scope = Scope::new(id.clone(), policy, now, 1);
     let at = Stamp { log: now, wall: WallTime(0) };

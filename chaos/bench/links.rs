@@ -1,6 +1,6 @@
 //! Measures how much later than configured the lab's simulated links deliver.
 
-use crate::BenchError;
+use crate::{BenchError, BoxError, ResultExt};
 use cryptorun_lab::wan::{HOLD_BYTES, PathSettings, RouteSettings, Wan, WanSettings};
 use cryptorun_platform::clock::SystemClock;
 use std::net::SocketAddr;
@@ -17,25 +17,24 @@ const MAX_EXCESS_DELAY: Duration = Duration::from_millis(2);
 
 /// Returns whether the link's delay is as accurate as the lab's measurements assume.
 pub async fn run() -> Result<bool, BenchError> {
-    let mut times = round_trips().await.map_err(|error| BenchError::failed("the link", error))?;
+    let mut times = round_trips().await.context("the link")?;
     times.sort();
     let (best_tenth, median, worst) = (times[SAMPLES / 10], times[SAMPLES / 2], times[SAMPLES - 1]);
     println!("configured {RTT:?}: best tenth {best_tenth:?}, median {median:?}, worst {worst:?}");
     Ok(best_tenth < RTT + MAX_EXCESS_DELAY)
 }
 
-async fn round_trips() -> Result<Vec<Duration>, Box<dyn std::error::Error>> {
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let echo = TcpListener::bind(any).await?;
+/// Starts a simulated WAN link to `target`, which runs until the runtime stops. Returns the address to connect to.
+pub async fn start_link(target: SocketAddr, rtt: Duration) -> Result<SocketAddr, BoxError> {
     let route = RouteSettings {
         from: "east".into(),
         to: "west".into(),
         purpose: "api".into(),
-        listen: any,
-        target: echo.local_addr()?,
+        listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+        target,
     };
     let wan = Wan::bind(WanSettings {
-        paths: PathSettings::both_directions("east", "west", RTT, None).into(),
+        paths: PathSettings::both_directions("east", "west", rtt, None).into(),
         routes: vec![route],
         control: None,
         hold_bytes: HOLD_BYTES,
@@ -43,10 +42,13 @@ async fn round_trips() -> Result<Vec<Duration>, Box<dyn std::error::Error>> {
     })
     .await?;
     let entry = wan.links().status()[0].routes[0].listen;
-    let stop = CancellationToken::new();
-    let _stop = stop.clone().drop_guard();
-    tokio::spawn(wan.run(stop));
-    let mut near = TcpStream::connect(entry).await?;
+    tokio::spawn(wan.run(CancellationToken::new()));
+    Ok(entry)
+}
+
+async fn round_trips() -> Result<Vec<Duration>, BoxError> {
+    let echo = TcpListener::bind("127.0.0.1:0").await?;
+    let mut near = TcpStream::connect(start_link(echo.local_addr()?, RTT).await?).await?;
     let (mut far, _) = echo.accept().await?;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;

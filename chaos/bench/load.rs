@@ -5,10 +5,10 @@
 //! client sends its next request after the complete response; any status other than 200 fails the run. The generator
 //! shares its cores with the servers, so it uses the minimal HTTP client in `wire.rs`.
 
-use crate::BenchError;
 use crate::machine::cpu_us;
 use crate::streams::{Http2Client, SharedConnection};
 use crate::wire::Http1Client;
+use crate::{BenchError, ResultExt};
 use bytes::Bytes;
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
 use cryptorun_platform::tls::ClientTls;
@@ -45,6 +45,12 @@ pub struct LoadRequest {
     pub body: Bytes,
 }
 
+impl LoadRequest {
+    pub fn post(path: impl Into<String>, body: Bytes) -> Self {
+        Self { method: Method::POST, path: path.into(), body }
+    }
+}
+
 /// A closed-loop client, with one request in flight at a time.
 pub struct Client {
     pub connection: ConnectionMode,
@@ -75,19 +81,13 @@ pub async fn run(
     let (result_tx, result_rx) = tokio::sync::oneshot::channel();
     let work = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let measured = match runtime {
-            Ok(runtime) => runtime.block_on(measure(clients, duration, &pids)),
-            Err(error) => Err(BenchError::failed("the generator has no runtime", error)),
-        };
+        let runtime = runtime.context("the generator has no runtime");
+        let measured = runtime.and_then(|it| it.block_on(measure(clients, duration, &pids)));
         drop(result_tx.send(measured));
     };
-    std::thread::Builder::new()
-        .name("generator".into())
-        .spawn(work)
-        .map_err(|error| BenchError::failed("the generator has no thread", error))?;
-    result_rx
-        .await
-        .map_err(|_| BenchError::Failed("the generator exited without a result".into()))?
+    let thread = std::thread::Builder::new().name("generator".into());
+    thread.spawn(work).context("the generator has no thread")?;
+    result_rx.await.context("the generator exited without a result")?
 }
 
 async fn measure(
@@ -96,29 +96,16 @@ async fn measure(
     pids: &[i32],
 ) -> Result<LoadResult, BenchError> {
     // Prepare concurrently: over WAN links, the first session would expire before the last one is opened.
-    let mut preparing = JoinSet::new();
-    for client in clients {
-        preparing.spawn(ClientLoop::prepare(client));
-    }
-    let mut ready = Vec::with_capacity(preparing.len());
-    while let Some(prepared) = preparing.join_next().await {
-        ready.push(prepared.map_err(|error| BenchError::failed("a client task failed", error))??);
-    }
+    let preparing: JoinSet<_> = clients.into_iter().map(ClientLoop::prepare).collect();
+    let ready = preparing.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let start = SystemClock.boot() + WARMUP;
     let end = start + duration;
-    let mut loops = JoinSet::new();
-    for one in ready {
-        loops.spawn(one.run(start, end));
-    }
+    let loops: JoinSet<_> = ready.into_iter().map(|client| client.run(start, end)).collect();
     tokio::time::sleep(start - SystemClock.boot()).await;
     let before = cpu_us(pids);
     tokio::time::sleep(end - SystemClock.boot()).await;
     let spent = cpu_us(pids).saturating_sub(before);
-    let mut took = Vec::new();
-    while let Some(ended) = loops.join_next().await {
-        let one = ended.map_err(|error| BenchError::failed("a client task failed", error))?;
-        took.append(&mut one?);
-    }
+    let mut took = loops.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
     took.sort_unstable();
     let at = |share: f64| {
         let place = (took.len() as f64 * share) as usize;
@@ -143,11 +130,12 @@ enum Link {
 }
 
 impl Link {
-    async fn send(&mut self, asked: LoadRequest) -> Result<(), BenchError> {
-        match self {
-            Self::Dedicated(wire) => wire.send(asked).await,
-            Self::Shared(streams) => streams.send(asked).await,
-        }
+    async fn send(&mut self, request: LoadRequest) -> Result<(), BenchError> {
+        let sent = match self {
+            Self::Dedicated(client) => client.send(&request).await,
+            Self::Shared(client) => client.send(request.clone()).await,
+        };
+        sent.response_of(request.path)
     }
 
     /// Returns the body of the last response.

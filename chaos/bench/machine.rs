@@ -1,6 +1,6 @@
 //! Host metrics: load average, disk sync latency, and the CPU time and memory of processes.
 
-use cryptorun_platform::clock::{Clock, SystemClock};
+use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
@@ -8,6 +8,14 @@ use std::time::Duration;
 
 /// Length of a `USER_HZ` tick. Linux reports CPU time to user space at 100 Hz.
 const TICK_US: u64 = 10_000;
+
+pub fn own_pid() -> i32 {
+    std::process::id().cast_signed()
+}
+
+pub fn elapsed_ms(begun: BootTime) -> f64 {
+    (SystemClock.boot() - begun).as_secs_f64() * 1e3
+}
 
 /// Returns the one-minute load average.
 pub fn load_average() -> f64 {

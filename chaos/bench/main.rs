@@ -20,6 +20,8 @@ mod validation;
 mod wire;
 
 use clap::{Parser, Subcommand};
+use cryptorun_platform::tls::error_chain;
+use std::fmt::Display;
 use std::process::ExitCode;
 
 /// The same allocator as in production, because `leases` measures production code in this process.
@@ -67,47 +69,53 @@ pub enum BenchError {
 }
 
 impl BenchError {
-    fn failed(what: &str, why: impl std::fmt::Display) -> Self {
+    fn failed(what: impl Display, why: impl Display) -> Self {
         Self::Failed(format!("{what}: {why}"))
     }
 
-    fn bad_response(what: impl Into<String>, why: impl std::fmt::Display) -> Self {
-        Self::BadResponse { what: what.into(), why: why.to_string() }
+    fn bad_response(what: impl Display, why: impl Display) -> Self {
+        Self::BadResponse { what: what.to_string(), why: why.to_string() }
     }
 }
 
-fn main() -> ExitCode {
-    let verb = Arguments::parse().verb;
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("error: no runtime: {error}");
-            return ExitCode::from(8);
-        }
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Converts any error into a [`BenchError`].
+trait ResultExt<T> {
+    /// Names the operation or object that failed.
+    fn context(self, what: impl Display) -> Result<T, BenchError>;
+    /// Names the server or request whose response was wrong or missing.
+    fn response_of(self, what: impl Display) -> Result<T, BenchError>;
+}
+
+impl<T, E: Display> ResultExt<T> for Result<T, E> {
+    fn context(self, what: impl Display) -> Result<T, BenchError> {
+        self.map_err(|error| BenchError::failed(what, error))
+    }
+
+    fn response_of(self, what: impl Display) -> Result<T, BenchError> {
+        self.map_err(|error| BenchError::bad_response(what, error))
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let measured = match Arguments::parse().verb {
+        Verb::Control(options) => control::run(options).await,
+        Verb::Leases(options) => leases::run(options).await,
+        Verb::Failover(options) => failover::run(options).await,
+        Verb::Growth(options) => growth::run(options).await,
+        Verb::Events(options) => events::run(options).await,
+        Verb::Feed(options) => feed::run(options).await,
+        Verb::Copying(options) => copying::run(options).await,
+        Verb::Validation(options) => validation::run(options).await,
+        Verb::Links => links::run().await,
     };
-    let measured = runtime.block_on(async {
-        match verb {
-            Verb::Control(options) => control::run(options).await,
-            Verb::Leases(options) => leases::run(options).await,
-            Verb::Failover(options) => failover::run(options).await,
-            Verb::Growth(options) => growth::run(options).await,
-            Verb::Events(options) => events::run(options).await,
-            Verb::Feed(options) => feed::run(options).await,
-            Verb::Copying(options) => copying::run(options).await,
-            Verb::Validation(options) => validation::run(options).await,
-            Verb::Links => links::run().await,
-        }
-    });
     match measured {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
-            eprintln!("error: {error}");
-            let mut cause = std::error::Error::source(&error);
-            while let Some(inner) = cause {
-                eprintln!("  {inner}");
-                cause = inner.source();
-            }
+            eprintln!("error: {}", error_chain(&error));
             ExitCode::from(8)
         }
     }

@@ -4,10 +4,10 @@
 //! The benchmarked write is the most frequent one in production: a session renewal that carries a worker's report. The
 //! benchmarked read fetches one scope.
 
-use crate::BenchError;
 use crate::failover::{ATTEMPT_TIMEOUT, Probe};
 use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
-use crate::streams::{RequestEncoding, SharedConnection};
+use crate::streams::{CLIENTS_PER_CONNECTION, RequestEncoding, SharedConnection};
+use crate::{BenchError, BoxError, ResultExt};
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_control::settings::read_cluster;
@@ -18,10 +18,11 @@ use cryptorun_core::model::slo::Level;
 use cryptorun_core::wire::{
     ClusterStatus, InitRequest, OpenSessionRequest, RenewRequest, ScopeStatus, TransferRequest,
 };
-use cryptorun_lab::demo::{CLUSTER, DemoOptions, Lab, REGIONS, RegionLinks, Site};
+use cryptorun_lab::demo::{CLUSTER, DemoOptions, Lab, REGIONS, RegionLinks};
+use cryptorun_lab::ports::PortBlock;
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::{Clock, SystemClock};
-use cryptorun_platform::https::{HttpsClient, Request, Response};
+use cryptorun_platform::https::{HttpError, HttpsClient, Request, Response};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::random::{OsRandom, Random};
@@ -62,9 +63,15 @@ pub struct BenchLabArgs {
     /// The cryptorun binary [default: the one next to this program]
     #[arg(long, default_value_os_t = default_program(), hide_default_value = true)]
     pub program: PathBuf,
-    /// First port of the range to use
-    #[arg(long, default_value_t = 19_400)]
+    /// First port of the range to use [default: the first free range from 19400]
+    #[arg(long, default_value_t = free_base_port(), hide_default_value = true)]
     pub base_port: u16,
+}
+
+/// Returns the start of the first range of free ports that fits a lab and etcd.
+fn free_base_port() -> u16 {
+    let is_free = |base: &u16| PortBlock::take(*base, 100).is_ok();
+    (19_400..30_000).step_by(100).find(is_free).unwrap_or(19_400)
 }
 
 /// Returns the `cryptorun` binary next to this program, which is built with the same profile.
@@ -79,33 +86,27 @@ impl BenchLabArgs {
     }
 }
 
-pub struct Settings {
-    pub lab: DemoOptions,
-    pub links: RegionLinks,
-    pub clients: usize,
-}
-
 impl BenchCluster {
     /// Starts the nodes, initializes the cluster and moves leadership to [`HOME_REGION`].
-    pub async fn start(settings: Settings) -> Result<Self, BenchError> {
-        let wide = settings.links.0.iter().any(|rtt| !rtt.is_zero());
+    pub async fn start(
+        options: DemoOptions,
+        rtt_ms: [u64; 3],
+        clients: usize,
+    ) -> Result<Self, BenchError> {
         let lab = Lab::prepare(&DemoOptions {
-            fast: !wide,
-            rtt: Some(settings.links),
+            fast: rtt_ms == [0; 3],
+            rtt: Some(RegionLinks(rtt_ms.map(Duration::from_millis))),
             live: true, // No simulated venue is needed.
             requests_per_second: REQUESTS_PER_SECOND,
-            ..settings.lab
+            ..options
         })
         .await?;
         // This changes only the session timers; Raft's timers are set per node. HTTP/2 writers repeat one renewal,
         // which does not extend the session, so the TTL must outlast the run.
         edit_cluster_config(&lab, |text| text.replacen("profile: local", "profile: wan", 1))?;
-        let workers = issue_certificates(&lab, settings.clients)?;
+        let workers = issue_certificates(&lab, clients).context("certificates")?;
         lab.start("node").await?;
-        let api = lab
-            .site(HOME_REGION)
-            .map(|site| site.node_api)
-            .ok_or_else(|| BenchError::Failed(format!("no node in {HOME_REGION}")))?;
+        let api = lab.sites[0].node_api;
         let ana = Admin::new(&lab)?;
         let prepared = async {
             ana.init_cluster(&lab).await?;
@@ -114,52 +115,42 @@ impl BenchCluster {
         let id = tokio::time::timeout(READY_TIMEOUT, prepared)
             .await
             .map_err(|_| BenchError::bad_response("the nodes", "not ready within two minutes"))??;
-        let pids = lab.supervisor.status().into_iter().filter_map(|child| child.pid).collect();
+        let pids = pids_of(&lab, "node");
         Ok(Self { lab, pids, api, id, workers })
     }
 
     /// Returns clients that each open a new session and then keep renewing it.
     pub fn writers(&self, count: usize) -> Vec<Client> {
-        self.clients(count, |name, cluster| {
-            let (first, path) = open_session_request(&name);
-            let ask = move |n: u64, previous_response: &[u8]| LoadRequest {
-                method: Method::POST,
-                path: path.clone() + &known_versions_query(previous_response),
-                body: json(&renewal(cluster, n + 1)),
-            };
-            (vec![first], Box::new(ask))
-        })
+        let client = |(n, connection)| {
+            let ((open, path), cluster) = (open_session_request(&worker_name(n)), self.id);
+            let renew =
+                move |n: u64, previous: &[u8]| renewal_request(&path, cluster, n + 1, previous);
+            Client { connection, setup_requests: vec![open], next_request: Box::new(renew) }
+        };
+        self.dedicated_connections(count).enumerate().map(client).collect()
     }
 
     /// Returns the leader's process name, and for each follower a probe that retries a renewal until it is
     /// acknowledged.
     pub async fn leader_and_probes(&self) -> Result<(String, Vec<Probe>), BenchError> {
-        let to_error = |e: &dyn std::fmt::Display| BenchError::bad_response("a session", e);
-        let tls = self.workers.first().ok_or_else(|| to_error(&"there is no worker"))?;
+        let tls = self.workers.first().ok_or("there is no worker").response_of("a session")?;
         let client = HttpsClient::new(tls.store(), tls.expect().clone());
         let (open, path) = open_session_request(&worker_name(0));
         let open = Request::json(open.method, open.path, open.body);
         let opened = client.send(&self.api.to_string(), open, READY_TIMEOUT).await;
-        let opened = opened.map_err(|e| to_error(&e))?;
-        if !opened.status.is_success() {
-            return Err(to_error(&String::from_utf8_lossy(&opened.body)));
-        }
+        successful(opened.response_of("a session")?).response_of("a session")?;
         let renew = Request::json(Method::POST, path, json(&renewal(self.id, 1)));
         let others = self.lab.sites.iter().filter(|site| site.name != HOME_REGION);
         let probes = others.map(|site| {
             let (client, renew, node) = (client.clone(), renew.clone(), site.node_api.to_string());
             Box::pin(async move {
-                loop {
-                    let response = client.send(&node, renew.clone(), ATTEMPT_TIMEOUT).await;
-                    if response.is_ok_and(|response| response.status.is_success()) {
-                        return;
-                    }
+                let is_done = |response: Response| response.status.is_success();
+                while !client.send(&node, renew.clone(), ATTEMPT_TIMEOUT).await.is_ok_and(is_done) {
                     tokio::time::sleep(Duration::from_millis(2)).await;
                 }
             }) as Probe
         });
-        let leading = self.lab.site(HOME_REGION).map(Site::node_process_name).unwrap_or_default();
-        Ok((leading, probes.collect()))
+        Ok((self.lab.sites[0].node_process_name(), probes.collect()))
     }
 
     /// Moves leadership back to [`HOME_REGION`] and waits until the transfer is complete.
@@ -169,91 +160,68 @@ impl BenchCluster {
         led.map_err(|_| BenchError::bad_response("the nodes", "no leader at home"))?.map(drop)
     }
 
-    /// Returns writers that share HTTP/2 connections, with `each` clients and one session per connection.
+    /// Returns writers that share HTTP/2 connections, with one session per connection.
     ///
     /// A session's renewals are sequential, so concurrent clients can only repeat the same renewal. Each repeat is
     /// committed and applied like the original.
-    pub fn stream_writers(&self, count: usize, each: usize) -> Vec<Client> {
+    pub fn stream_writers(&self, count: usize) -> Vec<Client> {
         let mut clients = Vec::new();
-        for (n, connection) in self.connections(count, each).into_iter().enumerate() {
-            let cluster = self.id;
-            let (open, path) = open_session_request(&worker_name(n));
-            let renew = move |_: u64, previous_response: &[u8]| LoadRequest {
-                method: Method::POST,
-                path: path.clone() + &known_versions_query(previous_response),
-                body: json(&renewal(cluster, 1)),
-            };
-            for client in 0..each.min(count - n * each) {
-                // Only the first client opens the session. The others start after all clients are prepared.
-                let setup_requests =
-                    if client == 0 { vec![open.clone(), renew(0, &[])] } else { Vec::new() };
-                clients.push(Client {
-                    connection: connection.clone(),
-                    setup_requests,
-                    next_request: Box::new(renew.clone()),
-                });
-            }
+        for (n, connection) in self.shared_connections(count).enumerate() {
+            let ((open, path), cluster) = (open_session_request(&worker_name(n)), self.id);
+            let renew = move |_: u64, previous: &[u8]| renewal_request(&path, cluster, 1, previous);
+            // Only the first client opens the session. The others start after all clients are prepared.
+            let mut setup_requests = vec![open, renew(0, &[])];
+            clients.extend((0..CLIENTS_PER_CONNECTION).map(|_| Client {
+                connection: connection.clone(),
+                setup_requests: std::mem::take(&mut setup_requests),
+                next_request: Box::new(renew.clone()),
+            }));
         }
+        clients.truncate(count);
         clients
     }
 
-    /// Returns clients that read one scope over shared HTTP/2 connections.
-    pub fn stream_readers(
-        &self,
-        count: usize,
-        each: usize,
-        consistency: &'static str,
-    ) -> Vec<Client> {
-        let connections = self.connections(count, each);
-        (0..count)
-            .map(|n| Client {
-                connection: connections[n / each].clone(),
-                setup_requests: Vec::new(),
-                next_request: Box::new(move |_, _| read_request(consistency)),
-            })
-            .collect()
-    }
-
-    /// Returns enough HTTP/2 connections for `count` clients, at `each` clients per connection.
-    fn connections(&self, count: usize, each: usize) -> Vec<ConnectionMode> {
-        let stores = self.workers.iter().take(count.div_ceil(each));
-        stores
-            .map(|tls| {
-                let expect = tls.expect().clone();
-                let tls = Arc::new(tls.store().client(expect, Protocol::Http2));
-                ConnectionMode::Shared(SharedConnection::new(
-                    ServerEndpoint::MutualTls(self.api, tls),
-                    RequestEncoding::Json,
-                ))
-            })
-            .collect()
+    /// Returns clients that read one scope by quorum over shared HTTP/2 connections.
+    pub fn stream_readers(&self, count: usize) -> Vec<Client> {
+        let share = |connection| std::iter::repeat_n(connection, CLIENTS_PER_CONNECTION);
+        let connections = self.shared_connections(count).flat_map(share).take(count);
+        connections.map(|connection| reader(connection, "linearizable")).collect()
     }
 
     /// Returns clients that read one scope.
     pub fn readers(&self, count: usize, consistency: &'static str) -> Vec<Client> {
-        self.clients(count, |_, _| (Vec::new(), Box::new(move |_, _| read_request(consistency))))
+        self.dedicated_connections(count).map(|it| reader(it, consistency)).collect()
     }
 
-    fn clients(
-        &self,
-        count: usize,
-        each: impl Fn(String, ClusterId) -> (Vec<LoadRequest>, crate::load::RequestFactory),
-    ) -> Vec<Client> {
-        let workers = self.workers.iter().take(count).enumerate();
-        workers
-            .map(|(n, tls)| {
-                let (setup_requests, next_request) = each(worker_name(n), self.id);
-                let connection =
-                    ConnectionMode::Dedicated(ServerEndpoint::MutualTls(self.api, Arc::clone(tls)));
-                Client { connection, setup_requests, next_request }
-            })
-            .collect()
+    /// Returns enough HTTP/2 connections for `count` clients.
+    fn shared_connections(&self, count: usize) -> impl Iterator<Item = ConnectionMode> {
+        self.workers.iter().take(count.div_ceil(CLIENTS_PER_CONNECTION)).map(|tls| {
+            let tls = Arc::new(tls.store().client(tls.expect().clone(), Protocol::Http2));
+            let endpoint = ServerEndpoint::MutualTls(self.api, tls);
+            ConnectionMode::Shared(SharedConnection::new(endpoint, RequestEncoding::Json))
+        })
     }
+
+    fn dedicated_connections(&self, count: usize) -> impl Iterator<Item = ConnectionMode> {
+        let endpoint = |tls| ServerEndpoint::MutualTls(self.api, Arc::clone(tls));
+        self.workers.iter().take(count).map(endpoint).map(ConnectionMode::Dedicated)
+    }
+}
+
+/// Returns the process ids of the lab's running processes with this role.
+pub fn pids_of(lab: &Lab, role: &str) -> Vec<i32> {
+    let children = lab.supervisor.status().into_iter();
+    children.filter(|child| child.role == role).filter_map(|child| child.pid).collect()
 }
 
 /// Returns the size of a renewal's body, so that etcd's writes can be the same size.
 pub fn write_bytes() -> usize {
     json(&renewal(ClusterId::default(), 1)).len()
+}
+
+fn renewal_request(path: &str, cluster: ClusterId, seq: u64, previous: &[u8]) -> LoadRequest {
+    let path = path.to_owned() + &known_versions_query(previous);
+    LoadRequest::post(path, json(&renewal(cluster, seq)))
 }
 
 fn renewal(cluster: ClusterId, seq: u64) -> RenewRequest {
@@ -262,9 +230,6 @@ fn renewal(cluster: ClusterId, seq: u64) -> RenewRequest {
 }
 
 /// Starts three regions with workers and a venue, and waits until every sink is ready to take over.
-///
-/// # Errors
-/// Fails if the lab cannot be started or does not become ready.
 pub async fn start_full_lab(options: DemoOptions) -> Result<Lab, BenchError> {
     let options = DemoOptions { requests_per_second: REQUESTS_PER_SECOND, ..options };
     let lab = Lab::prepare(&options).await?;
@@ -285,10 +250,8 @@ pub async fn start_prepared_lab(lab: &Lab) -> Result<(), BenchError> {
     ana.init_cluster(lab).await?;
     ana.transfer_leadership_home().await?;
     lab.start("worker").await?;
-    let ready = tokio::time::timeout(READY_TIMEOUT, ana.wait_until_caught_up());
-    ready
-        .await
-        .map_err(|_| BenchError::bad_response("the workers", "not caught up within two minutes"))
+    let ready = tokio::time::timeout(READY_TIMEOUT, ana.wait_until_caught_up()).await;
+    ready.map_err(|_| BenchError::bad_response("the workers", "not caught up within two minutes"))
 }
 
 /// Kills the leader's region and returns the time until another region holds the lease.
@@ -309,13 +272,9 @@ async fn kill_home_region(lab: &Lab) -> Result<Duration, BenchError> {
     start_prepared_lab(lab).await?;
     let ana = Admin::new(lab)?;
     let lost = SystemClock.boot();
-    lab.supervisor
-        .kill(HOME_REGION, KillSignal::Kill, true)
-        .map_err(|e| BenchError::failed("losing a region", e))?;
-    let moved = tokio::time::timeout(READY_TIMEOUT, ana.wait_for_failover());
-    moved
-        .await
-        .map_err(|_| BenchError::bad_response("the controller", "no region took over the scope"))?;
+    lab.supervisor.kill(HOME_REGION, KillSignal::Kill, true).context("losing a region")?;
+    let moved = tokio::time::timeout(READY_TIMEOUT, ana.wait_for_failover()).await;
+    moved.map_err(|_| "no region took over the scope").response_of("the controller")?;
     Ok(SystemClock.boot() - lost)
 }
 
@@ -327,7 +286,7 @@ pub fn edit_cluster_config(
     let file = lab.folder.join("cluster.yaml");
     let text = std::fs::read_to_string(&file);
     let written = text.and_then(|text| std::fs::write(&file, change(text)));
-    written.map_err(|error| BenchError::failed("cluster.yaml", error))
+    written.context("cluster.yaml")
 }
 
 /// Returns the request that opens a session, and the path for renewing that session.
@@ -337,9 +296,8 @@ fn open_session_request(worker: &str) -> (LoadRequest, String) {
     let boot = SessionKey::boot_id(1, OsRandom.next_u64());
     let addresses = WorkerAddresses { api: "127.0.0.1:1".into(), data: "127.0.0.1:2".into() };
     let open = OpenSessionRequest { boot: format!("{boot:016x}"), addresses, scope: None };
-    let path = "/v1/sessions".to_owned();
-    let asked = LoadRequest { method: Method::POST, path, body: json(&open) };
-    (asked, format!("/v1/sessions/{worker}.{boot:016x}/renew"))
+    let request = LoadRequest::post("/v1/sessions", json(&open));
+    (request, format!("/v1/sessions/{worker}.{boot:016x}/renew"))
 }
 
 /// Returns the query string in which a worker reports its known versions: the directives index from the previous
@@ -355,9 +313,21 @@ fn known_versions_query(previous_response: &[u8]) -> String {
     }
 }
 
-fn read_request(consistency: &str) -> LoadRequest {
+fn reader(connection: ConnectionMode, consistency: &str) -> Client {
     let path = format!("/v1/scopes/warm/global?consistency={consistency}");
-    LoadRequest { method: Method::GET, path, body: Bytes::new() }
+    let request = LoadRequest { method: Method::GET, path, body: Bytes::new() };
+    let next_request = Box::new(move |_, _: &[u8]| request.clone());
+    Client { connection, setup_requests: Vec::new(), next_request }
+}
+
+/// Fails with the status and body of a response that is not a success.
+fn successful(response: Response) -> Result<(), BoxError> {
+    match response.status.is_success() {
+        true => Ok(()),
+        false => {
+            Err(format!("{} {}", response.status, String::from_utf8_lossy(&response.body)).into())
+        }
+    }
 }
 
 fn worker_name(n: usize) -> String {
@@ -370,25 +340,18 @@ fn json(value: &impl Serialize) -> Bytes {
 }
 
 /// Issues a worker certificate for each client from the demo's CA.
-fn issue_certificates(lab: &Lab, clients: usize) -> Result<Vec<Arc<ClientTls>>, BenchError> {
-    let to_error = |e: &dyn std::fmt::Display| BenchError::failed("certificates", e);
+fn issue_certificates(lab: &Lab, clients: usize) -> Result<Vec<Arc<ClientTls>>, BoxError> {
     let pki = lab.folder.join("pki");
-    let authority = Authority::load(&pki.join("authority")).map_err(|e| to_error(&e))?;
-    (0..clients)
-        .map(|n| {
-            let name = worker_name(n);
-            let id =
-                SpiffeId::new(authority.trust_domain(), CLUSTER, Class::Worker, HOME_REGION, &name)
-                    .map_err(|e| to_error(&e))?;
-            let folder = pki.join(&name);
-            let leaf = authority
-                .issue(&id, Validity::from_now(CERTIFICATE_LIFETIME))
-                .map_err(|e| to_error(&e))?;
-            leaf.write(&authority, &folder).map_err(|e| to_error(&e))?;
-            let store = TlsStore::load(TlsFiles::in_folder(&folder)).map_err(|e| to_error(&e))?;
-            Ok(Arc::new(store.client(Expect::nodes(CLUSTER), Protocol::Http)))
-        })
-        .collect()
+    let authority = Authority::load(&pki.join("authority"))?;
+    let issue = |name: String| {
+        let id =
+            SpiffeId::new(authority.trust_domain(), CLUSTER, Class::Worker, HOME_REGION, &name)?;
+        let leaf = authority.issue(&id, Validity::from_now(CERTIFICATE_LIFETIME))?;
+        leaf.write(&authority, &pki.join(&name))?;
+        let store = TlsStore::load(TlsFiles::in_folder(&pki.join(&name)))?;
+        Ok(Arc::new(store.client(Expect::nodes(CLUSTER), Protocol::Http)))
+    };
+    (0..clients).map(worker_name).map(issue).collect()
 }
 
 /// An admin client that initializes the cluster and transfers leadership.
@@ -400,40 +363,23 @@ struct Admin {
 impl Admin {
     fn new(lab: &Lab) -> Result<Self, BenchError> {
         let store = TlsStore::load(TlsFiles::in_folder(&lab.identity_folder("ana")))
-            .map_err(|e| BenchError::failed("ana's certificate", e))?;
+            .context("ana's certificate")?;
         let client = HttpsClient::new(&store, Expect::nodes(CLUSTER));
         let nodes = lab.sites.iter().map(|site| site.node_api.to_string()).collect();
         Ok(Self { client, nodes })
     }
 
-    async fn send(&self, node: &str, request: Request) -> Result<Response, String> {
-        let path = request.path.clone();
-        let response =
-            self.client.send(node, request, READY_TIMEOUT).await.map_err(|e| e.to_string())?;
-        match response.status.is_success() {
-            true => Ok(response),
-            false => Err(format!(
-                "{path}: {} {}",
-                response.status,
-                String::from_utf8_lossy(&response.body)
-            )),
-        }
-    }
-
     async fn init_cluster(&self, lab: &Lab) -> Result<(), BenchError> {
-        let config = read_cluster(&lab.folder.join("cluster.yaml"))
-            .map_err(|e| BenchError::failed("cluster.yaml", e))?;
+        let config = read_cluster(&lab.folder.join("cluster.yaml")).context("cluster.yaml")?;
         let request = InitRequest { expect: 3, config };
         loop {
             let init = Request::json(Method::POST, "/v1/cluster/init", json(&request));
-            match self.send(&self.nodes[0], init).await {
-                Ok(_) => return Ok(()),
+            match self.client.send(&self.nodes[0], init, READY_TIMEOUT).await {
                 // The process has not opened its port yet.
-                Err(error) if error.contains("not sent") => {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-                Err(error) => {
-                    return Err(BenchError::bad_response("cluster initialization", error));
+                Err(HttpError::NotSent { .. }) => tokio::time::sleep(POLL_INTERVAL).await,
+                sent => {
+                    let checked = sent.map_err(BoxError::from).and_then(successful);
+                    return checked.response_of("cluster initialization");
                 }
             }
         }
@@ -480,21 +426,20 @@ impl Admin {
     async fn transfer_leadership_home(&self) -> Result<ClusterId, BenchError> {
         loop {
             for node in &self.nodes {
-                let asked = self.send(node, Request::get("/v1/cluster")).await;
-                let Some(status) = asked.ok().and_then(|response| {
-                    serde_json::from_slice::<ClusterStatus>(&response.body).ok()
-                }) else {
+                let sent = self.client.send(node, Request::get("/v1/cluster"), READY_TIMEOUT).await;
+                let Ok(response) = sent else { continue };
+                let Ok(status) = serde_json::from_slice::<ClusterStatus>(&response.body) else {
                     continue;
                 };
-                match (status.at.leader, status.id) {
-                    (Some(leader), Some(id)) if leader.0 == HOME_REGION => return Ok(id),
-                    _ => {
-                        let to = TransferRequest { to: HOME_REGION.into() };
-                        let path = "/v1/cluster/transfer-leader";
-                        // A node that is not the leader rejects the transfer; the loop then tries the next node.
-                        drop(self.send(node, Request::json(Method::POST, path, json(&to))).await);
-                    }
+                if let (Some(leader), Some(id)) = (status.at.leader, status.id)
+                    && leader.0 == HOME_REGION
+                {
+                    return Ok(id);
                 }
+                let to = json(&TransferRequest { to: HOME_REGION.into() });
+                let transfer = Request::json(Method::POST, "/v1/cluster/transfer-leader", to);
+                // A node that is not the leader rejects the transfer; the loop then tries the next node.
+                drop(self.client.send(node, transfer, READY_TIMEOUT).await);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -1,6 +1,7 @@
 //! Aggregates benchmark rounds into medians, and formats them as a table with ratios and thresholds.
 
 use crate::load::LoadResult;
+use crate::machine::load_average;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -91,6 +92,15 @@ impl PerfThreshold {
     }
 }
 
+/// Prints the load average before and after a run, and each threshold's result. Returns whether all hold.
+pub fn check_thresholds(load_before: f64, thresholds: &[PerfThreshold]) -> bool {
+    println!("load {load_before:.1} before and {:.1} after", load_average());
+    for PerfThreshold { text, reached, holds } in thresholds {
+        println!("{}: {text}: {reached:.3}", if *holds { "holds" } else { "missed" });
+    }
+    thresholds.iter().all(|threshold| threshold.holds)
+}
+
 impl Report {
     pub fn meets_thresholds(&self) -> bool {
         self.rows.iter().filter_map(|row| row.floor.as_ref()).all(|floor| floor.holds)
@@ -137,13 +147,8 @@ impl Report {
 }
 
 fn format_metrics(figures: &MedianMetrics) -> String {
-    format!(
-        "{:.2} / {:.2}, {:.0}, {:.0}",
-        figures.p50_us / 1e3,
-        figures.p99_us / 1e3,
-        figures.per_second,
-        figures.cpu_us
-    )
+    let MedianMetrics { p50_us, p99_us, per_second, cpu_us } = figures;
+    format!("{:.2} / {:.2}, {per_second:.0}, {cpu_us:.0}", p50_us / 1e3, p99_us / 1e3)
 }
 
 fn micros(duration: Duration) -> f64 {

@@ -1,14 +1,16 @@
 //! HTTP/2 client of the load generator. Multiplexes JSON or gRPC requests over one connection.
 
-use crate::BenchError;
 use crate::load::{LoadRequest, ServerEndpoint};
 use crate::wire::{self, Stream};
+use crate::{BenchError, BoxError, ResultExt};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;
 use hyper::{HeaderMap, Request, StatusCode};
-use std::fmt::Display;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
+
+/// Number of clients that share one HTTP/2 connection.
+pub const CLIENTS_PER_CONNECTION: usize = 16;
 
 /// The encoding of a connection's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +36,7 @@ impl SharedConnection {
     pub async fn open(&self) -> Result<Http2Client, BenchError> {
         let connect = async {
             let io: Box<dyn Stream> = wire::dial(&self.endpoint).await?;
-            let handshake = h2::client::handshake(io).await;
-            let (sender, connection) =
-                handshake.map_err(|e| BenchError::bad_response("http/2", e))?;
+            let (sender, connection) = h2::client::handshake(io).await.response_of("http/2")?;
             // The task ends with the runtime. Connection errors surface through the requests in flight.
             tokio::spawn(connection);
             Ok::<_, BenchError>(sender)
@@ -58,12 +58,8 @@ impl Http2Client {
     }
 
     /// Sends a request on a new stream and waits for the complete response.
-    ///
-    /// # Errors
     /// Fails if the connection or stream closes, or the response has an error status.
-    pub async fn send(&mut self, load_request: LoadRequest) -> Result<(), BenchError> {
-        let path = load_request.path.clone();
-        let to_error = |cause: &dyn Display| BenchError::bad_response(path.clone(), cause);
+    pub async fn send(&mut self, load_request: LoadRequest) -> Result<(), BoxError> {
         let content = match self.encoding {
             RequestEncoding::Json => "application/json",
             RequestEncoding::Grpc => "application/grpc",
@@ -75,28 +71,26 @@ impl Http2Client {
         if self.encoding == RequestEncoding::Grpc {
             request = request.header("te", "trailers");
         }
-        let request = request.body(()).map_err(|e| to_error(&e))?;
+        let request = request.body(())?;
         let empty = load_request.body.is_empty();
-        std::future::poll_fn(|cx| self.sender.poll_ready(cx)).await.map_err(|e| to_error(&e))?;
-        let sent = self.sender.send_request(request, empty);
-        let (response, mut body) = sent.map_err(|e| to_error(&e))?;
+        std::future::poll_fn(|cx| self.sender.poll_ready(cx)).await?;
+        let (response, mut body) = self.sender.send_request(request, empty)?;
         if !empty {
-            body.send_data(load_request.body, true).map_err(|e| to_error(&e))?;
+            body.send_data(load_request.body, true)?;
         }
-        let response = response.await.map_err(|e| to_error(&e))?;
-        let (head, mut body) = response.into_parts();
+        let (head, mut body) = response.await?.into_parts();
         self.response_body.clear();
         while let Some(bytes) = body.data().await {
-            let bytes = bytes.map_err(|e| to_error(&e))?;
-            body.flow_control().release_capacity(bytes.len()).map_err(|e| to_error(&e))?;
+            let bytes = bytes?;
+            body.flow_control().release_capacity(bytes.len())?;
             self.response_body.extend_from_slice(&bytes);
         }
-        let trailers = body.trailers().await.map_err(|e| to_error(&e))?.unwrap_or_default();
+        let trailers = body.trailers().await?.unwrap_or_default();
         let refused = self.encoding == RequestEncoding::Grpc
             && !(is_grpc_ok(&trailers) || is_grpc_ok(&head.headers));
         if head.status != StatusCode::OK || refused {
             let text = String::from_utf8_lossy(&self.response_body);
-            return Err(to_error(&format!("{} {trailers:?}: {text}", head.status)));
+            return Err(format!("{} {trailers:?}: {text}", head.status).into());
         }
         Ok(())
     }

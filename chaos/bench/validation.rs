@@ -4,11 +4,11 @@
 //! Checks of an empty store read nothing, so the difference between the runs is the cost of validating and scrubbing
 //! the month, plus any other cost that depends on the store's size.
 
-use crate::BenchError;
 use crate::growth::worker::{MINUTE_US, candle};
 use crate::machine::{cpu_us, load_average};
 use crate::ours::{self, BenchLabArgs};
-use crate::report::{PerfThreshold, median};
+use crate::report::{PerfThreshold, check_thresholds, median};
+use crate::{BenchError, ResultExt};
 use clap::Args;
 use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::wire::PromotionStatus;
@@ -63,22 +63,18 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     println!("| the whole switchover, ms | {:.0} | {:.0} |", empty.total_ms, full.total_ms);
     let percent = [empty.cores * 100.0, full.cores * 100.0];
     println!("| CPU of a worker, % of a core | {:.2} | {:.2} |", percent[0], percent[1]);
-    println!("load {before:.1} before and {:.1} after", load_average());
     let targets = [
         PerfThreshold::at_most("added write pause ≤ 100 ms", 100.0, full.pause_ms - empty.pause_ms),
         PerfThreshold::at_most("added CPU ≤ 2 % of a core", 2.0, percent[1] - percent[0]),
     ];
-    for threshold in targets.iter().filter(|threshold| !threshold.holds) {
-        println!("missed: {}: {:.2}", threshold.text, threshold.reached);
-    }
-    Ok(targets.iter().all(|threshold| threshold.holds))
+    Ok(check_thresholds(before, &targets))
 }
 
 async fn measure(options: &Options, days: u64) -> Result<ValidationMetrics, BenchError> {
     let settings = options.place.lab("validation");
     let lab = Lab::prepare(&DemoOptions { fast: false, shipped_timers: true, ..settings }).await?;
     let measured = async {
-        fill(&lab, days, options.symbols).map_err(|e| BenchError::failed("the candles", e))?;
+        fill(&lab, days, options.symbols).context("the candles")?;
         // List the symbols in the cluster configuration, so that stored symbols without a feed do not block a
         // switchover.
         let listed = "  warm/global:\n    symbols: [BTC/USD, ETH/USD]\n";
@@ -119,9 +115,7 @@ fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
 }
 
 async fn observe(lab: &Lab, options: &Options) -> Result<ValidationMetrics, BenchError> {
-    let children = lab.supervisor.status().into_iter();
-    let workers: Vec<i32> =
-        children.filter(|it| it.role == "worker").filter_map(|it| it.pid).collect();
+    let workers = ours::pids_of(lab, "worker");
     sleep(SETTLE_DELAY).await;
     let used = cpu_us(&workers);
     sleep(Duration::from_secs(options.secs)).await;
@@ -133,8 +127,7 @@ async fn observe(lab: &Lab, options: &Options) -> Result<ValidationMetrics, Benc
     for to in [REGIONS[1], REGIONS[0]].into_iter().cycle().take(options.rounds) {
         let moved = timeout(PROMOTION_TIMEOUT, switch_over(&ana, &ben, to)).await;
         let moved = moved.unwrap_or_else(|_| Err("it did not end in time".into()));
-        let (pause_ms, total_ms) =
-            moved.map_err(|e| BenchError::bad_response("a switchover", e))?;
+        let (pause_ms, total_ms) = moved.response_of("a switchover")?;
         pauses.push(pause_ms as f64);
         totals.push(total_ms as f64);
         sleep(Duration::from_secs(5)).await;
@@ -161,13 +154,9 @@ async fn switch_over(
     ben.run_cli(&["replication", "approve", &id, "--yes", "--reason", "benchmark"]).await?;
     loop {
         let promotion = newest().await?.promotion;
-        match (
-            &promotion.state,
-            promotion.measured.write_pause_ms,
-            promotion.agreed,
-            promotion.ended,
-        ) {
-            (State::Ended(Outcome::Done), Some(pause), Some(agreed), Some(ended)) => {
+        let times = promotion.agreed.zip(promotion.ended);
+        match (&promotion.state, promotion.measured.write_pause_ms, times) {
+            (State::Ended(Outcome::Done), Some(pause), Some((agreed, ended))) => {
                 return Ok((pause, ended.log.since(agreed.log).0));
             }
             (State::Ended(outcome), ..) => return Err(format!("{id} ended: {outcome:?}").into()),

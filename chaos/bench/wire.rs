@@ -3,9 +3,8 @@
 //! An HTTP library would use several times the CPU per request, on cores that the measured servers need. This client
 //! supports only what both systems send: a status line, headers, and a body with a `Content-Length`.
 
-use crate::BenchError;
 use crate::load::{LoadRequest, ServerEndpoint};
-use std::fmt::Display;
+use crate::{BenchError, BoxError, ResultExt};
 use std::io::Write as _;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -32,62 +31,50 @@ pub struct Http1Client {
 pub async fn dial(endpoint: &ServerEndpoint) -> Result<Box<dyn Stream>, BenchError> {
     Ok(match endpoint {
         ServerEndpoint::Plain(addr) => {
-            let to_error = |error| BenchError::bad_response(addr.to_string(), error);
-            let tcp = TcpStream::connect(addr).await.map_err(to_error)?;
-            tcp.set_nodelay(true).map_err(to_error)?;
+            let tcp = TcpStream::connect(addr).await.response_of(addr)?;
+            tcp.set_nodelay(true).response_of(addr)?;
             Box::new(tcp)
         }
         ServerEndpoint::MutualTls(addr, tls) => {
-            let io = tls.dial(&addr.to_string(), CONNECT_TIMEOUT).await;
-            Box::new(io.map_err(|error| BenchError::bad_response(addr.to_string(), error))?)
+            Box::new(tls.dial(&addr.to_string(), CONNECT_TIMEOUT).await.response_of(addr)?)
         }
     })
 }
 
 impl Http1Client {
     pub async fn connect(endpoint: &ServerEndpoint) -> Result<Self, BenchError> {
-        Ok(Self {
-            stream: dial(endpoint).await?,
-            write_buffer: Vec::new(),
-            read_buffer: Vec::new(),
-            body_offset: 0,
-        })
+        let (write_buffer, read_buffer) = Default::default();
+        Ok(Self { stream: dial(endpoint).await?, write_buffer, read_buffer, body_offset: 0 })
     }
 
     /// Sends a request and waits for the complete response.
-    ///
-    /// # Errors
     /// Fails if the connection closes, or the response is malformed or its status is not 200.
-    pub async fn send(&mut self, request: LoadRequest) -> Result<(), BenchError> {
-        let to_error = |cause: &dyn Display| BenchError::bad_response(request.path.clone(), cause);
+    pub async fn send(&mut self, request: &LoadRequest) -> Result<(), BoxError> {
         self.write_buffer.clear();
         self.read_buffer.clear();
-        let LoadRequest { method, path, body } = &request;
+        let LoadRequest { method, path, body } = request;
         let length = body.len();
         write!(
             self.write_buffer,
             "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
              content-length: {length}\r\n\r\n"
-        )
-        .map_err(|error| to_error(&error))?;
+        )?;
         self.write_buffer.extend_from_slice(body);
-        self.stream.write_all(&self.write_buffer).await.map_err(|error| to_error(&error))?;
-        self.stream.flush().await.map_err(|error| to_error(&error))?;
+        self.stream.write_all(&self.write_buffer).await?;
+        self.stream.flush().await?;
         let head = loop {
-            if let Some(head) =
-                ResponseHead::parse(&self.read_buffer).map_err(|cause| to_error(&cause))?
-            {
+            if let Some(head) = ResponseHead::parse(&self.read_buffer)? {
                 break head;
             }
-            self.read_more().await.map_err(|error| to_error(&error))?;
+            self.read_more().await?;
         };
         let end = head.head_len + head.body_len;
         while self.read_buffer.len() < end {
-            self.read_more().await.map_err(|error| to_error(&error))?;
+            self.read_more().await?;
         }
         if head.status != 200 {
             let text = String::from_utf8_lossy(&self.read_buffer[head.head_len..end]);
-            return Err(to_error(&format!("{}: {text}", head.status)));
+            return Err(format!("{}: {text}", head.status).into());
         }
         self.body_offset = head.head_len;
         Ok(())
@@ -115,13 +102,10 @@ struct ResponseHead {
 
 impl ResponseHead {
     /// Parses a response head. Returns `None` if it is still incomplete.
-    fn parse(read: &[u8]) -> Result<Option<Self>, String> {
+    fn parse(read: &[u8]) -> Result<Option<Self>, BoxError> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut response = httparse::Response::new(&mut headers);
-        let head_len = match response.parse(read).map_err(|error| error.to_string())? {
-            httparse::Status::Complete(head_len) => head_len,
-            httparse::Status::Partial => return Ok(None),
-        };
+        let httparse::Status::Complete(head_len) = response.parse(read)? else { return Ok(None) };
         let length = response
             .headers
             .iter()

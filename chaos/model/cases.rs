@@ -5,42 +5,22 @@ use crate::lease::{self, LeaseModel};
 use crate::mutants::Mutant;
 use crate::people::{self, ApprovalModel};
 use crate::report::Order::{BreadthFirst, DepthFirst};
-use crate::report::{Run, explore};
+use crate::report::{CheckedModel, Run, explore};
 use crate::sinks::{self, SinkModel};
 use cryptorun_core::model::scope::Mode;
-use std::time::Duration;
-
-/// Stops a search whose bounds are too wide. Long enough that a normal run on a busy host does not reach it.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The name of a run and the function that executes it.
 pub type Check = (&'static str, Box<dyn Fn() -> Run>);
 
 /// Returns the runs that check the models without mutants.
 pub fn checks() -> Vec<Check> {
-    let lease = |name, bounds: fn(u8) -> lease::Bounds, ticks| -> Check {
-        (
-            name,
-            Box::new(move || {
-                explore(name, LeaseModel::new(bounds(ticks), None), DepthFirst, SEARCH_TIMEOUT)
-            }),
-        )
+    let lease = |name, bounds: fn(u8) -> lease::Bounds, ticks| {
+        check(name, move || LeaseModel::new(bounds(ticks), None))
     };
-    let people = |name, bounds: fn() -> people::Bounds| -> Check {
-        (
-            name,
-            Box::new(move || {
-                explore(name, ApprovalModel::new(bounds(), None), DepthFirst, SEARCH_TIMEOUT)
-            }),
-        )
-    };
-    let sinks = |name, bounds: fn() -> sinks::Bounds| -> Check {
-        (
-            name,
-            Box::new(move || {
-                explore(name, SinkModel::new(bounds(), None), DepthFirst, SEARCH_TIMEOUT)
-            }),
-        )
+    let sinks =
+        |name, bounds: fn() -> sinks::Bounds| check(name, move || SinkModel::new(bounds(), None));
+    let approvals = |name, bounds: fn() -> people::Bounds| {
+        check(name, move || ApprovalModel::new(bounds(), None))
     };
     vec![
         lease("lease, clocks and leaders", lease_time, 5),
@@ -52,30 +32,24 @@ pub fn checks() -> Vec<Check> {
         sinks("sinks, failover", failover),
         sinks("sinks, switchover", switchover),
         sinks("sinks, switchover cut short", interrupted_switchover),
-        people("people, requests side by side", concurrent_requests),
-        people("people, noes and time", denials_and_expiry),
+        approvals("people, requests side by side", concurrent_requests),
+        approvals("people, noes and time", denials_and_expiry),
     ]
+}
+
+fn check<M: CheckedModel>(name: &'static str, model: impl Fn() -> M + 'static) -> Check {
+    (name, Box::new(move || explore(name, model(), DepthFirst)))
 }
 
 /// Runs the model that is expected to detect `mutant`.
 pub fn mutant(mutant: Mutant) -> Run {
     if let Some(bounds) = sink_bounds_for(mutant) {
-        return explore(
-            mutant.id(),
-            SinkModel::new(bounds, Some(mutant)),
-            BreadthFirst,
-            SEARCH_TIMEOUT,
-        );
+        return explore(mutant.id(), SinkModel::new(bounds, Some(mutant)), BreadthFirst);
     }
     if let Some(bounds) = approval_bounds_for(mutant) {
-        return explore(
-            mutant.id(),
-            ApprovalModel::new(bounds, Some(mutant)),
-            BreadthFirst,
-            SEARCH_TIMEOUT,
-        );
+        return explore(mutant.id(), ApprovalModel::new(bounds, Some(mutant)), BreadthFirst);
     }
-    let fast = lease::Bounds { leader_rates: vec![Rate::Fast], ..lease_time(5) };
+    let fast = lease_fast(5);
     let alone = lease::Bounds { leader_changes: 0, ..fast.clone() };
     let bounds = match mutant {
         Mutant::ActWithoutDeadline => lease::Bounds { renewals: [0, 0, 3], ..alone },
@@ -96,14 +70,9 @@ pub fn mutant(mutant: Mutant) -> Run {
         Mutant::OldAnchorKept => {
             lease::Bounds { leader_changes: 2, uncommitted: 1, ticks: 4, ..fast }
         }
-        Mutant::RateBeyondRho
-        | Mutant::NoRateAllowance
-        | Mutant::StampBeforeReceipt
-        | Mutant::DeadlineFromAnswer
-        | Mutant::GrantWithoutExpiry => alone,
-        _ => alone, // Mutants of the other models returned above.
+        _ => alone,
     };
-    explore(mutant.id(), LeaseModel::new(bounds, Some(mutant)), BreadthFirst, SEARCH_TIMEOUT)
+    explore(mutant.id(), LeaseModel::new(bounds, Some(mutant)), BreadthFirst)
 }
 
 fn approval_bounds_for(mutant: Mutant) -> Option<people::Bounds> {
@@ -200,44 +169,22 @@ pub fn lease_fast(ticks: u8) -> lease::Bounds {
 
 /// Returns bounds with a lease release or session end, combined with a leader change.
 pub fn lease_released(ticks: u8) -> lease::Bounds {
-    lease::Bounds {
-        releases: 1,
-        uncommitted: 1,
-        leader_rates: vec![Rate::Fast],
-        ..lease_time(ticks)
-    }
+    lease::Bounds { releases: 1, uncommitted: 1, ..lease_fast(ticks) }
 }
 
 /// Returns bounds with duplicated requests and retried renewals.
 pub fn lease_repeated(ticks: u8) -> lease::Bounds {
-    lease::Bounds {
-        repeats: 1,
-        leader_changes: 0,
-        leader_rates: vec![Rate::Fast],
-        ..lease_time(ticks)
-    }
+    lease::Bounds { repeats: 1, leader_changes: 0, ..lease_fast(ticks) }
 }
 
 /// Returns bounds in which a second process starts with the holder's identity while the first is still running.
 pub fn lease_reopened(ticks: u8) -> lease::Bounds {
-    lease::Bounds {
-        renewals: [1, 2, 1],
-        reopens: true,
-        leader_changes: 0,
-        leader_rates: vec![Rate::Fast],
-        ..lease_time(ticks)
-    }
+    lease::Bounds { renewals: [1, 2, 1], reopens: true, leader_changes: 0, ..lease_fast(ticks) }
 }
 
 /// Returns bounds in which a snapshot older than the grant can be restored at any moment.
 pub fn lease_restored(ticks: u8) -> lease::Bounds {
-    lease::Bounds {
-        renewals: [1, 0, 2],
-        restores: 1,
-        leader_changes: 0,
-        leader_rates: vec![Rate::Fast],
-        ..lease_time(ticks)
-    }
+    lease::Bounds { restores: 1, leader_changes: 0, ..lease_fast(ticks) }
 }
 
 /// Returns bounds for a switchover whose holder goes silent midway, with enough time for its lease to expire.
@@ -255,7 +202,7 @@ mod tests {
             lease::Bounds { leader_rates: vec![Rate::Fast], leader_changes: 0, ..lease_time(5) },
             lease::Bounds { renewals: [0, 0, 2], ..lease_restored(4) },
         ] {
-            let run = explore("small", LeaseModel::new(bounds, None), DepthFirst, SEARCH_TIMEOUT);
+            let run = explore("small", LeaseModel::new(bounds, None), DepthFirst);
             assert!(run.passed(), "{run}");
         }
     }
@@ -264,7 +211,7 @@ mod tests {
     fn the_fence_holds_within_a_small_bound() {
         let moved = sinks::Bounds { immediate: true, resumes: 0, ..switchover() };
         for bounds in [failover(), moved] {
-            let run = explore("small", SinkModel::new(bounds, None), DepthFirst, SEARCH_TIMEOUT);
+            let run = explore("small", SinkModel::new(bounds, None), DepthFirst);
             assert!(run.passed(), "{run}");
         }
     }
@@ -272,7 +219,7 @@ mod tests {
     #[test]
     fn approval_rules_hold_within_a_small_bound() {
         let bounds = people::Bounds { denials: 0, waits: 2, ..denials_and_expiry() };
-        let run = explore("small", ApprovalModel::new(bounds, None), DepthFirst, SEARCH_TIMEOUT);
+        let run = explore("small", ApprovalModel::new(bounds, None), DepthFirst);
         assert!(run.passed(), "{run}");
     }
 

@@ -98,6 +98,12 @@ impl TimeOffset {
     pub fn both(ms: i64) -> Self {
         Self { log: ms, wall: ms }
     }
+
+    /// Returns the timestamp that lies at this offset from `now`.
+    fn after(self, now: Stamp) -> Stamp {
+        let log = LogTime(now.log.0.saturating_add_signed(self.log));
+        Stamp { log, wall: WallTime(now.wall.0.saturating_add_signed(self.wall)) }
+    }
 }
 
 type Shard = HashMap<(u64, u64), CacheEntry>;
@@ -127,11 +133,8 @@ const SHARD_CAPACITY: usize = 1024;
 
 impl Applier {
     pub fn new(mutant: Option<Mutant>) -> Arc<Self> {
-        Arc::new(Self {
-            mutant,
-            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            applied_count: AtomicUsize::new(0),
-        })
+        let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
+        Arc::new(Self { mutant, shards, applied_count: AtomicUsize::new(0) })
     }
 
     /// Returns the number of entries that were applied rather than found in the cache.
@@ -158,7 +161,14 @@ impl Applier {
         if let Some(step) = known(&shard.lock().unwrap_or_else(PoisonError::into_inner)) {
             return step;
         }
-        let step = self.apply_uncached(before, ahead, actor, command);
+        let mut machine = before.machine().clone();
+        let answer = machine.apply(1, &entry(ahead.after(NOW), actor, command)).answer;
+        let advanced_ms = machine.now().log.since(NOW.log).0;
+        if let Some(mutant) = self.mutant {
+            mutant.edit(before.machine(), command, &answer, &mut machine);
+        }
+        let answer = Arc::new(answer.map_err(|refusal| refusal.kind()));
+        let step = Step { cluster: Cluster::new(&machine), answer, advanced_ms };
         let (actor, command) = (actor.clone(), command.clone());
         let applied =
             CacheEntry { before: before.clone(), ahead, actor, command, step: step.clone() };
@@ -169,31 +179,6 @@ impl Applier {
         }
         shard.insert(key, applied);
         step
-    }
-
-    fn apply_uncached(
-        &self,
-        before: &Cluster,
-        ahead: TimeOffset,
-        actor: &Actor,
-        command: &Command,
-    ) -> Step {
-        let mut machine = before.machine().clone();
-        let stamp = Stamp {
-            log: LogTime(NOW.log.0.saturating_add_signed(ahead.log)),
-            wall: WallTime(NOW.wall.0.saturating_add_signed(ahead.wall)),
-        };
-        let entry = entry(stamp, actor, command);
-        let answer = machine.apply(1, &entry).answer;
-        let advanced_ms = machine.now().log.since(NOW.log).0;
-        if let Some(mutant) = self.mutant {
-            mutant.edit(before.machine(), command, &answer, &mut machine);
-        }
-        Step {
-            cluster: Cluster::new(&machine),
-            answer: Arc::new(answer.map_err(|refusal| refusal.kind())),
-            advanced_ms,
-        }
     }
 }
 
@@ -351,13 +336,13 @@ mod tests {
     use crate::setup;
     use cryptorun_core::controller::directive::{self, Want};
     use cryptorun_core::model::command::{
-        Approve, Cancel, CommandResult, Deny, OpenSession, Release, Renew, Report, RequestPromotion,
+        Approve, Cancel, CommandResult, Deny, Release, Renew, Report,
     };
     use cryptorun_core::model::config::Limits;
     use cryptorun_core::model::promotion::Kind;
     use cryptorun_core::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
     use cryptorun_core::model::scope::Mode;
-    use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+    use cryptorun_core::model::session::SessionKey;
     use cryptorun_core::types::link_stats::Path;
     use cryptorun_core::types::position::Position;
     use cryptorun_core::types::time::{Millis, Profile, Timing};
@@ -409,21 +394,10 @@ mod tests {
                 let seq = newest.map_or(0, |s| s.renew_seq) + rng.below(4).min(1);
                 (worker, Command::Renew(Renew { session, seq, report }))
             }
-            4..11 => {
-                let addresses = WorkerAddresses::default();
-                (worker, Command::OpenSession(OpenSession { session, region, addresses }))
-            }
+            4..11 => (worker, setup::open_session(session, region)),
             11 => {
                 let kind = [Kind::Switchover, Kind::Failover, Kind::Emergency];
-                let ask = RequestPromotion {
-                    kind: kind[rng.below(3) as usize],
-                    scope: setup::warm_scope(),
-                    from: None,
-                    to: region,
-                    reason: Some("a test".to_owned()),
-                    plan: None,
-                };
-                (person, Command::RequestPromotion(ask))
+                (person, setup::request_promotion(kind[rng.below(3) as usize], region))
             }
             12 => match (id, rng.below(8)) {
                 (None, _) => (Actor::Node(1), Command::Tick),
@@ -479,18 +453,11 @@ mod tests {
                 let (actor, command) = random_command(&mut rng, &canon);
                 let spread = [1_500, 1_500, 1_500, 20_000][rng.below(4) as usize];
                 let ahead = TimeOffset::both(rng.below(spread) as i64 - 200);
-                let now = full.now();
-                let stamp = Stamp {
-                    log: LogTime(now.log.0.saturating_add_signed(ahead.log)),
-                    wall: WallTime(now.wall.0.saturating_add_signed(ahead.wall)),
-                };
+                let stamp = ahead.after(full.now());
                 let answer = full.apply(index, &entry(stamp, &actor, &command)).answer;
                 let step = applier.apply(&canon, ahead, &actor, &command);
-                assert!(
-                    is_same_kind(&answer, &step.answer),
-                    "{command:?}: {answer:?}, {:?}",
-                    step.answer
-                );
+                let cached = &step.answer;
+                assert!(is_same_kind(&answer, cached), "{command:?}: {answer:?}, {cached:?}");
                 assert_eq!(canonical(&full), *step.cluster.machine(), "after {command:?}");
                 let commands: Vec<Command> = steps::advance(&full);
                 let same = step.cluster.advance().iter().map(|command| &**command).eq(&commands);

@@ -25,6 +25,17 @@ impl<T: Debug> Digested<T> {
         Self { value: Arc::new(value), digest }
     }
 
+    /// Applies `change` to a copy of the value, which replaces it. Returns the result of `change`.
+    pub fn update<R>(&mut self, change: impl FnOnce(&mut T) -> R) -> R
+    where
+        T: Clone,
+    {
+        let mut value = T::clone(self);
+        let result = change(&mut value);
+        *self = Self::new(value);
+        result
+    }
+
     pub fn digest(&self) -> u64 {
         self.digest
     }

@@ -43,14 +43,8 @@ facts! {
 }
 
 /// Counts how often each fact was reached.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Facts([AtomicU64; Fact::ALL.len()]);
-
-impl Default for Facts {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| AtomicU64::new(0)))
-    }
-}
 
 impl Facts {
     pub fn reached(&self, fact: Fact) {

@@ -19,13 +19,11 @@ use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
 use crate::setup;
 use cryptorun_core::controller::directive::{self, Want};
-use cryptorun_core::model::command::{
-    Command, EndSession, OpenSession, Outcome, Release, Renew, Renewed,
-};
+use cryptorun_core::model::command::{Command, EndSession, Outcome, Release, Renew, Renewed};
 use cryptorun_core::model::held_leases::HeldLeases;
-use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::model::report::{ScopeReport, Sealed};
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
@@ -86,6 +84,13 @@ pub struct Leader {
     pub rate: Rate,
     /// Ticks since the leader first read its clock, capped at 1.
     pub ticks_since_anchor: u8,
+}
+
+impl Leader {
+    /// Returns a leader that has just anchored its clock at the state machine's time.
+    fn new(rate: Rate) -> Self {
+        Self { offset_ms: 0, rate, ticks_since_anchor: 0 }
+    }
 }
 
 /// An uncommitted entry in the leader's log.
@@ -198,16 +203,9 @@ pub struct LeaseModel {
 
 impl LeaseModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
-        let config = setup::one_region(clock::timing(mutant));
-        let initialized = setup::init_cluster(config);
-        Self {
-            bounds,
-            mutant,
-            facts: Arc::default(),
-            applier: Applier::new(mutant),
-            scope: setup::warm_scope(),
-            snapshot: initialized,
-        }
+        let snapshot = setup::init_cluster(setup::one_region(clock::timing(mutant)));
+        let (facts, applier) = (Arc::default(), Applier::new(mutant));
+        Self { bounds, mutant, facts, applier, scope: setup::warm_scope(), snapshot }
     }
 
     fn has_mutant(&self, mutant: Mutant) -> bool {
@@ -234,12 +232,8 @@ impl LeaseModel {
         state.quarantine_ms = state.quarantine_ms.saturating_sub(step.advanced_ms);
         self.update_ghost_state(state, &before, command, tick);
         if let Ok(Outcome::Renewed(renewed)) = &*step.answer {
-            let to = PROCESSES
-                .iter()
-                .position(|(worker, boot)| {
-                    renewed.session.worker == *worker && renewed.session.boot == *boot
-                })
-                .unwrap_or_default();
+            let to = (0..PROCESSES.len()).find(|at| self.session(*at) == renewed.session);
+            let to = to.unwrap_or_default();
             let mut renewed = renewed.clone();
             renewed.now = Default::default(); // Informational only; no worker reads it.
             let reply = Reply { to, renewed: Digested::new(renewed) };
@@ -273,20 +267,14 @@ impl LeaseModel {
     fn command(&self, request: &Request) -> Command {
         let session = self.session(request.from());
         match request {
-            Request::Open(_) => Command::OpenSession(OpenSession {
-                session,
-                region: setup::regions()[0].clone(),
-                addresses: WorkerAddresses::default(),
-            }),
+            Request::Open(_) => setup::open_session(session, setup::regions()[0].clone()),
             Request::Renew { seq, sealed, .. } => {
                 let report = ScopeReport {
                     highest: sealed.unwrap_or_default(),
                     sealed: sealed.map(|token| Sealed { token, end: Position::START }),
                     ..ScopeReport::default()
                 };
-                let scopes = [(self.scope.clone(), report)].into();
-                let report = WorkerReport { scopes, ..WorkerReport::default() };
-                Command::Renew(Renew { session, seq: *seq, report })
+                Command::Renew(Renew { session, seq: *seq, report: setup::worker_report(report) })
             }
             Request::Release { token, .. } => Command::Release(Release {
                 session,
@@ -301,12 +289,11 @@ impl LeaseModel {
 
     /// Returns the token at which the process's directive tells it to seal, if any.
     fn token_to_seal(&self, cluster: &Cluster, process: usize) -> Option<Token> {
-        directive::for_session(cluster.machine(), &self.session(process)).into_iter().find_map(
-            |directive| match directive.want {
-                Want::Seal { token } => Some(token),
-                _ => None,
-            },
-        )
+        let directives = directive::for_session(cluster.machine(), &self.session(process));
+        directives.into_iter().find_map(|directive| match directive.want {
+            Want::Seal { token } => Some(token),
+            _ => None,
+        })
     }
 
     fn renew(&self, state: &mut State, from: usize) {
@@ -426,7 +413,7 @@ impl LeaseModel {
             false => clock::timing(self.mutant).expiry().0,
         };
         let rate = state.leader.map_or(Rate::Fast, |leader| leader.rate);
-        state.leader = Some(Leader { offset_ms: 0, rate, ticks_since_anchor: 0 });
+        state.leader = Some(Leader::new(rate));
     }
 
     /// Drops responses that no worker can accept any more, which is equivalent to losing them.

@@ -41,11 +41,8 @@ fn main() -> ExitCode {
         Cmd::Mutants { only } => mutants(&only.unwrap_or_default()),
         Cmd::Explain { mutant } => return explain(&mutant),
     };
-    println!(
-        "{} in {:.1} s",
-        if passed { "all good" } else { "FAILED" },
-        begun.elapsed().as_secs_f32()
-    );
+    let verdict = if passed { "all good" } else { "FAILED" };
+    println!("{verdict} in {:.1} s", begun.elapsed().as_secs_f32());
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

@@ -14,18 +14,16 @@ use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
 use crate::setup;
 use cryptorun_core::controller::directive::{self, HandOver, Want};
-use cryptorun_core::model::command::{
-    Command, EndSession, Handover, OpenSession, Outcome, Release, Renew,
-};
+use cryptorun_core::model::command::{Command, EndSession, Handover, Outcome, Release, Renew};
 use cryptorun_core::model::config::Limits;
 use cryptorun_core::model::held_leases::HeldLeases;
 use cryptorun_core::model::plan::Step as PlanStep;
 use cryptorun_core::model::promotion::{
     Outcome as PromotionOutcome, Promotion, PromotionId, State as Stage,
 };
-use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::model::report::{ScopeReport, Sealed};
 use cryptorun_core::model::scope::{Role, Scope, ScopeId};
-use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::position::{Hash as Digest, Position};
 use cryptorun_core::types::region::RegionName;
@@ -35,7 +33,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Limits on the exploration. Within them, actions can occur in any order.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
     /// Number of switchover requests.
     pub requests: u8,
@@ -79,7 +77,8 @@ pub struct State {
     pub requests: Vec<Request>,
     /// The first approval rule that a grant or an approval violated.
     pub violation: Option<ApprovalViolation>,
-    pub budget: ActionBudget,
+    /// How many more times each bounded action may occur.
+    pub budget: Bounds,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -123,15 +122,6 @@ pub enum ApprovalViolation {
     GrantedAfterDenial,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ActionBudget {
-    pub requests: u8,
-    pub approvals: u8,
-    pub denials: u8,
-    pub waits: u8,
-    pub leaves: u8,
-}
-
 pub struct ApprovalModel {
     pub bounds: Bounds,
     pub mutant: Option<Mutant>,
@@ -142,13 +132,8 @@ pub struct ApprovalModel {
 
 impl ApprovalModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
-        Self {
-            bounds,
-            mutant,
-            facts: Arc::default(),
-            applier: Applier::new(mutant),
-            scope: setup::warm_scope(),
-        }
+        let (facts, applier) = (Arc::default(), Applier::new(mutant));
+        Self { bounds, mutant, facts, applier, scope: setup::warm_scope() }
     }
 
     fn scope<'a>(&self, cluster: &'a Cluster) -> &'a Scope {
@@ -237,19 +222,15 @@ impl ApprovalModel {
                 Want::Seal { token } => worker.sealed = Some(token),
                 Want::HandOver(HandOver { promotion, token, end, seal }) => {
                     worker.sealed = seal.or(worker.sealed);
-                    let mut leases = HeldLeases::clone(&worker.leases);
-                    if leases.relinquish(&self.scope).is_none() {
+                    if worker.leases.update(|it| it.relinquish(&self.scope)).is_none() {
                         return;
                     }
-                    worker.leases = Digested::new(leases);
                     let session = session.clone();
                     let handover = Handover { session, promotion, token, end };
                     let actor = Actor::Worker(handover.session.worker.to_string());
                     let step = self.apply_now(state, &actor, &Command::Handover(handover));
                     if let (Err(_), Some(worker)) = (&*step.answer, &mut state.workers[at]) {
-                        let mut leases = HeldLeases::clone(&worker.leases);
-                        leases.undo_relinquish(&self.scope, token);
-                        worker.leases = Digested::new(leases);
+                        worker.leases.update(|it| it.undo_relinquish(&self.scope, token));
                     }
                     return;
                 }
@@ -266,11 +247,9 @@ impl ApprovalModel {
         (worker.sealed, worker.stopped) = (None, false);
         worker.token = worker.token.max(token);
         worker.records = upstream_records.unwrap_or(worker.records);
-        let mut leases = HeldLeases::clone(&worker.leases);
-        let Some(held) = leases.relinquish(&self.scope) else { return };
-        let session = leases.session().clone();
+        let Some(held) = worker.leases.update(|it| it.relinquish(&self.scope)) else { return };
+        let session = worker.leases.session().clone();
         let (scope, end) = (self.scope.clone(), position(worker.records));
-        worker.leases = Digested::new(leases);
         let actor = Actor::Worker(session.worker.to_string());
         let release = Release { session, scope, token: held, end, keep_for: None };
         self.apply_now(state, &actor, &Command::Release(release));
@@ -292,12 +271,9 @@ impl ApprovalModel {
         let known = state.cluster.machine().sessions().get(worker.leases.session());
         let same =
             known.is_some_and(|session| session.report.scopes.get(&self.scope) == Some(&report));
-        let listed = state
-            .cluster
-            .machine()
-            .live_lease(&self.scope)
-            .filter(|lease| lease.holder == *worker.leases.session())
-            .is_some_and(|lease| lease.withheld_from.is_none());
+        let lease = state.cluster.machine().live_lease(&self.scope);
+        let listed = lease
+            .is_some_and(|it| it.holder == *worker.leases.session() && it.withheld_from.is_none());
         if same && (!listed || token.is_some()) {
             return; // Neither the report nor the lease has changed.
         }
@@ -305,8 +281,7 @@ impl ApprovalModel {
         let session = leases.session().clone();
         let seq = leases.begin_attempt(0);
         let actor = Actor::Worker(session.worker.to_string());
-        let scopes = [(self.scope.clone(), report)].into();
-        let report = WorkerReport { scopes, ..WorkerReport::default() };
+        let report = setup::worker_report(report);
         let step = self.apply_now(state, &actor, &Command::Renew(Renew { session, seq, report }));
         if let (Ok(Outcome::Renewed(renewed)), Some(worker)) =
             (&*step.answer, &mut state.workers[at])
@@ -320,18 +295,12 @@ impl ApprovalModel {
         let region = setup::regions()[at].clone();
         let session = SessionKey { worker: region.0.clone(), boot: 1 };
         let actor = Actor::Worker(region.to_string());
-        let addresses = WorkerAddresses::default();
-        let open = Command::OpenSession(OpenSession { session, region, addresses });
-        let step = self.apply_now(state, &actor, &open);
+        let step = self.apply_now(state, &actor, &setup::open_session(session, region));
         if let Ok(Outcome::Renewed(renewed)) = &*step.answer {
             let leases = Digested::new(HeldLeases::new(timing(), renewed));
-            state.workers[at] = Some(Worker {
-                leases,
-                token: Token::NONE,
-                records: 0,
-                sealed: None,
-                stopped: false,
-            });
+            let worker =
+                Worker { leases, token: Token::NONE, records: 0, sealed: None, stopped: false };
+            state.workers[at] = Some(worker);
         }
     }
 

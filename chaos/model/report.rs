@@ -1,5 +1,6 @@
 //! Runs the model checker on a model and reports the results.
 
+use crate::cluster::Applier;
 use crate::facts::{Fact, Facts};
 use stateright::{Checker, HasDiscoveries, Model};
 use std::fmt;
@@ -8,20 +9,24 @@ use std::time::{Duration, Instant};
 
 /// Number of checker threads per run.
 const THREADS: usize = 2;
+/// Stops a search whose bounds are too wide. Long enough that a normal run on a busy host does not reach it.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A model that can be run from the command line.
-pub trait CheckedModel: Model<State: Hash + Clone + PartialEq + Send + Sync + fmt::Debug>
+pub trait CheckedModel:
+    Model<
+        State: Hash + Clone + PartialEq + Send + Sync + fmt::Debug,
+        Action: Clone + PartialEq + Send + Sync + fmt::Debug,
+    >
 where
     Self: Send + Sync + Sized + 'static,
 {
     /// Returns a human-readable description of the bounds.
     fn bounds(&self) -> String;
-    /// Returns the counts of the facts that the exploration reached.
-    fn facts(&self) -> &Facts;
+    /// Returns the counts of the facts that the exploration reached, and the applier, which counts entries.
+    fn counters(&self) -> (&Facts, &Applier);
     /// Returns the facts that the exploration must reach.
     fn required_facts(&self) -> Vec<Fact>;
-    /// Returns the number of entries applied to a state machine, excluding cache hits.
-    fn applied_count(&self) -> usize;
     /// Returns a human-readable description of one step of a trace.
     fn describe(&self, before: &Self::State, action: &Self::Action, after: &Self::State) -> String;
 }
@@ -71,54 +76,37 @@ pub enum Order {
 }
 
 /// Visits every state within the model's bounds, or stops at the first failure.
-pub fn explore<M: CheckedModel>(name: &str, model: M, order: Order, limit: Duration) -> Run
-where
-    M::Action: Clone + PartialEq + fmt::Debug + Send + Sync,
-{
+pub fn explore<M: CheckedModel>(name: &str, model: M, order: Order) -> Run {
     let begun = Instant::now();
-    let checker =
-        model.checker().threads(THREADS).timeout(limit).finish_when(HasDiscoveries::AnyFailures);
+    let checker = model.checker().threads(THREADS).timeout(SEARCH_TIMEOUT);
+    let checker = checker.finish_when(HasDiscoveries::AnyFailures);
     match order {
-        Order::BreadthFirst => report(name, &checker.spawn_bfs().join(), begun, limit),
-        Order::DepthFirst => report(name, &checker.spawn_dfs().join(), begun, limit),
+        Order::BreadthFirst => report(name, &checker.spawn_bfs().join(), begun),
+        Order::DepthFirst => report(name, &checker.spawn_dfs().join(), begun),
     }
 }
 
-fn report<M: CheckedModel>(
-    name: &str,
-    checker: &impl Checker<M>,
-    begun: Instant,
-    limit: Duration,
-) -> Run
-where
-    M::Action: Clone + PartialEq + fmt::Debug,
-{
-    let elapsed = begun.elapsed();
-    let model = checker.model();
-    let bounds = model.bounds();
+fn report<M: CheckedModel>(name: &str, checker: &impl Checker<M>, begun: Instant) -> Run {
+    let (elapsed, model) = (begun.elapsed(), checker.model());
+    let (facts, applier) = model.counters();
     let properties = model.properties().iter().map(|property| property.name).collect();
     let mut counterexamples: Vec<Counterexample> = checker
         .discoveries()
         .into_iter()
         .map(|(property, path)| Counterexample { property, trace: trace(model, path.into_vec()) })
         .collect();
-    counterexamples
-        .sort_by_key(|counterexamples| (counterexamples.trace.len(), counterexamples.property));
+    counterexamples.sort_by_key(|found| (found.trace.len(), found.property));
     Run {
         name: name.to_owned(),
-        bounds,
+        bounds: model.bounds(),
         states: checker.unique_state_count(),
         generated: checker.state_count(),
-        applied: model.applied_count(),
+        applied: applier.applied_count(),
         depth: checker.max_depth(),
         elapsed,
-        complete: elapsed < limit,
+        complete: elapsed < SEARCH_TIMEOUT,
         properties,
-        reached: model
-            .required_facts()
-            .iter()
-            .map(|fact| (*fact, model.facts().count(*fact)))
-            .collect(),
+        reached: model.required_facts().iter().map(|fact| (*fact, facts.count(*fact))).collect(),
         counterexamples,
     }
 }
@@ -146,12 +134,8 @@ impl fmt::Display for Run {
             self.elapsed.as_secs_f32(),
             self.applied,
         )?;
-        let holds: Vec<&str> = self
-            .properties
-            .iter()
-            .filter(|name| self.counterexamples.iter().all(|found| found.property != **name))
-            .copied()
-            .collect();
+        let mut holds = self.properties.clone();
+        holds.retain(|name| self.counterexamples.iter().all(|found| found.property != *name));
         writeln!(f, "  holds       {}", holds.join(", "))?;
         for (fact, count) in &self.reached {
             let status = if *count == 0 { "NOT reached" } else { "reached" };

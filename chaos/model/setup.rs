@@ -2,11 +2,14 @@
 
 use crate::cluster::{Cluster, NOW, entry};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{Command, Found};
+use cryptorun_core::model::command::{Command, Found, OpenSession, RequestPromotion};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::model::notify::Notify;
+use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::record::Record;
+use cryptorun_core::model::report::{ScopeReport, WorkerReport};
 use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
+use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, Timing};
@@ -18,6 +21,24 @@ pub fn warm_scope() -> ScopeId {
 /// Returns the regions, in the order in which the models index them.
 pub fn regions() -> [RegionName; 3] {
     ["a", "b", "c"].map(RegionName::from)
+}
+
+pub fn approver() -> Person {
+    Person { grants: vec![Grant { role: Role::Approver, tier: None, region: None }] }
+}
+
+pub fn open_session(session: SessionKey, region: RegionName) -> Command {
+    Command::OpenSession(OpenSession { session, region, addresses: Default::default() })
+}
+
+pub fn request_promotion(kind: Kind, to: RegionName) -> Command {
+    let (scope, reason) = (warm_scope(), Some("a test".to_owned()));
+    Command::RequestPromotion(RequestPromotion { kind, scope, from: None, to, reason, plan: None })
+}
+
+/// Returns the report of a worker that has only the warm scope.
+pub fn worker_report(report: ScopeReport) -> WorkerReport {
+    WorkerReport { scopes: [(warm_scope(), report)].into(), ..WorkerReport::default() }
 }
 
 /// Returns a configuration with one scope in one region.
@@ -39,8 +60,6 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
         raft: String::new(),
         api: String::new(),
     };
-    let approver =
-        Person { grants: vec![Grant { role: Role::Approver, tier: None, region: None }] };
     let policy = ScopePolicy {
         primary: members[0].clone(),
         members: members.clone(),
@@ -55,7 +74,7 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
         name: "model".to_owned(),
         timing,
         regions: members.iter().cloned().zip((1..).map(region)).collect(),
-        people: ["ana", "ben"].map(|id| (OperatorId::from(id), approver.clone())).into(),
+        people: ["ana", "ben"].map(|id| (OperatorId::from(id), approver())).into(),
         scopes: [(warm_scope(), policy)].into(),
         limits,
         notify: Notify::default(),

@@ -15,15 +15,13 @@ use crate::digest::Digested;
 use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
 use crate::setup;
-use cryptorun_core::model::command::{
-    Command, Handover, OpenSession, Outcome, Release, Renew, Renewed, Report,
-};
+use cryptorun_core::model::command::{Command, Handover, Outcome, Release, Renew, Renewed, Report};
 use cryptorun_core::model::config::Limits;
 use cryptorun_core::model::held_leases::HeldLeases;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
 use cryptorun_core::model::scope::{Epoch, Mode, Role, Scope, ScopeId};
-use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::position::{Hash as RecordHash, Position};
@@ -110,7 +108,7 @@ pub struct ActionBudget {
 }
 
 /// A worker and its sink.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Site {
     pub boot: u8,
     pub silent: bool,
@@ -160,7 +158,7 @@ pub enum RecordKind {
 }
 
 /// A sink's durable state, plus two ghost fields that only the invariant checks use.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Sink {
     pub chain: Vec<Record>,
     /// The highest token that the sink has been presented with or sealed at.
@@ -184,9 +182,8 @@ impl Sink {
     }
 
     fn ends_with_barrier(&self, token: Token) -> bool {
-        self.chain
-            .last()
-            .is_some_and(|last| last.kind == RecordKind::Barrier && last.token == token)
+        let is_barrier = |last: &Record| last.kind == RecordKind::Barrier && last.token == token;
+        self.chain.last().is_some_and(is_barrier)
     }
 }
 
@@ -212,13 +209,8 @@ pub struct SinkModel {
 
 impl SinkModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
-        Self {
-            bounds,
-            mutant,
-            facts: Arc::default(),
-            applier: Applier::new(mutant),
-            scope: setup::warm_scope(),
-        }
+        let (facts, applier) = (Arc::default(), Applier::new(mutant));
+        Self { bounds, mutant, facts, applier, scope: setup::warm_scope() }
     }
 
     fn has_mutant(&self, mutant: Mutant) -> bool {
@@ -298,7 +290,7 @@ impl SinkModel {
     fn report(&self, site: &Site) -> WorkerReport {
         let sink = &site.sink;
         let opened = sink.chain.iter().any(|record| Some(record.token) == site.epoch);
-        let report = ScopeReport {
+        setup::worker_report(ScopeReport {
             role: if site.epoch.is_some() { Role::Primary } else { Role::Replica },
             token: site.epoch.or(site.follows.map(|(_, token)| token)).unwrap_or_default(),
             highest: sink.highest,
@@ -311,8 +303,7 @@ impl SinkModel {
             barrier: site.drained.map(|(_, barrier)| barrier),
             first_visible: (site.epoch.is_some() && opened).then_some(WallTime(0)),
             ..ScopeReport::default()
-        };
-        WorkerReport { scopes: [(self.scope.clone(), report)].into(), ..WorkerReport::default() }
+        })
     }
 
     /// Applies a renewal `ms` after the state machine's current time. Delivers the response immediately unless `late`
@@ -343,10 +334,9 @@ impl SinkModel {
     }
 
     fn handle_response(&self, site: &mut Site, renewed: &Renewed) {
-        let Some(leases) = &site.leases else { return };
-        let mut leases = HeldLeases::clone(leases);
-        leases.apply_response(renewed);
-        site.leases = Some(Digested::new(leases));
+        if let Some(leases) = &mut site.leases {
+            leases.update(|it| it.apply_response(renewed));
+        }
     }
 
     /// Drops the worker's session state and leases. A write already in flight to the sink continues.
@@ -362,11 +352,7 @@ impl SinkModel {
     fn open(&self, state: &mut State, at: usize) {
         let boot = state.sites[at].boot + 1;
         state.sites[at].boot = boot;
-        let open = Command::OpenSession(OpenSession {
-            session: self.session(at, boot),
-            region: setup::regions()[at].clone(),
-            addresses: WorkerAddresses::default(),
-        });
+        let open = setup::open_session(self.session(at, boot), setup::regions()[at].clone());
         let step = self.apply(state, 0, &Self::worker(at), &open);
         if let Ok(Outcome::Renewed(renewed)) = &*step.answer {
             state.sites[at].leases = Some(Digested::new(HeldLeases::new(timing(), renewed)));
@@ -448,12 +434,8 @@ impl SinkModel {
         let session = leases.session().clone();
         let handover = Command::Handover(Handover { session, promotion, token, end });
         let step = self.apply(state, 0, &Self::worker(at), &handover);
-        if step.answer.is_err() {
-            let site = &mut state.sites[at];
-            let Some(leases) = &site.leases else { return };
-            let mut leases = HeldLeases::clone(leases);
-            leases.undo_relinquish(&self.scope, token);
-            site.leases = Some(Digested::new(leases));
+        if let (Err(_), Some(leases)) = (&*step.answer, &mut state.sites[at].leases) {
+            leases.update(|it| it.undo_relinquish(&self.scope, token));
         }
     }
 }

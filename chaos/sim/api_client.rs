@@ -1,16 +1,16 @@
 //! Calls a node's API over the simulated network, in place of HTTP and TLS.
 
 use crate::invariants::Event;
-use crate::net::{identity, spawn};
+use crate::net::{await_reply, identity, spawn};
 use crate::network::region_id_of;
 use crate::node::NodeHandle;
 use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::control::{Call, CallFailed, Control};
-use cryptorun_control::api::{Api, KnownVersions};
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::ApiError;
+use cryptorun_control::service::{KnownVersions, Service};
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::wire::RenewRequest;
 use cryptorun_platform::https::Events;
@@ -39,7 +39,7 @@ pub(crate) async fn call_api<T, A, F>(
 ) -> Result<T, RequestError>
 where
     T: Send + 'static,
-    A: FnOnce(Api) -> F + Send + 'static,
+    A: FnOnce(Service) -> F + Send + 'static,
     F: Future<Output = T> + Send + 'static,
 {
     let (response_tx, response_rx) = oneshot::channel();
@@ -48,8 +48,7 @@ where
         if !carrier.transmit(from, to, false).await {
             return;
         }
-        let Some(NodeHandle { api, lifetime_id, .. }) = carrier.state().nodes.get(&to).cloned()
-        else {
+        let Some(NodeHandle { api, lifetime_id, .. }) = carrier.node(to) else {
             if carrier.transmit(to, from, true).await {
                 drop(response_tx.send(Err(RequestError::Refused)));
             }
@@ -60,13 +59,7 @@ where
             drop(response_tx.send(Ok(answer)));
         }
     });
-    let answer = async {
-        match response_rx.await {
-            Ok(answer) => answer,
-            Err(_) => std::future::pending().await,
-        }
-    };
-    tokio::time::timeout(max_wait, answer).await.unwrap_or(Err(RequestError::Unknown))
+    await_reply(response_rx, max_wait).await.unwrap_or(Err(RequestError::Unknown))
 }
 
 /// Returns the caller identity that a certificate for this address and name would carry.
@@ -117,16 +110,20 @@ impl Control for SimControl {
         let (from, to) = (self.address, Self::node_for_endpoint(self.address, endpoint));
         self.emit_renewal(&call);
         let sender = crate::worker::name(from);
-        let handle = move |api: Api| async move { handle(&api, from, &sender, &call).await };
-        match call_api(&self.world, from, to, timeout, handle).await {
-            Ok(answer) => Ok(answer),
-            Err(RequestError::Refused) => {
-                Err(CallFailed { sent: false, what: format!("node {to} does not listen") })
+        let handle = move |api: Service| async move {
+            match route(&api, from, &sender, &call).await {
+                Ok(body) => (200, body),
+                Err(error) => (error.status(), to_json(&error.problem())),
             }
-            Err(RequestError::Unknown) => {
-                Err(CallFailed { sent: true, what: format!("no answer of node {to}") })
+        };
+        call_api(&self.world, from, to, timeout, handle).await.map_err(|error| match error {
+            RequestError::Refused => {
+                CallFailed { sent: false, what: format!("node {to} does not listen") }
             }
-        }
+            RequestError::Unknown => {
+                CallFailed { sent: true, what: format!("no answer of node {to}") }
+            }
+        })
     }
 
     async fn directives(&self, _endpoint: usize, _session: &str) -> Option<Events> {
@@ -134,14 +131,7 @@ impl Control for SimControl {
     }
 }
 
-async fn handle(api: &Api, address: u64, name: &str, call: &Call) -> (u16, Bytes) {
-    match route(api, address, name, call).await {
-        Ok(body) => (200, body),
-        Err(error) => (error.status(), to_json(&error.problem())),
-    }
-}
-
-async fn route(api: &Api, address: u64, name: &str, call: &Call) -> Result<Bytes, ApiError> {
+async fn route(api: &Service, address: u64, name: &str, call: &Call) -> Result<Bytes, ApiError> {
     let caller = caller(address, name).ok_or(ApiError::NoLeader)?;
     let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
     let known = |name: &str| {

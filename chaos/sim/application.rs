@@ -5,18 +5,17 @@
 
 use crate::api_client::SimControl;
 use crate::clock::SimClock;
+use crate::cluster::NODES;
 use crate::invariants::Event;
 use crate::net::spawn;
 use crate::network::{APPLICATION, WORKER};
 use crate::session::{SimSession, push_directives, watch_leases};
-use crate::spawn::{SimSpawn, TaskGroup};
+use crate::spawn::TaskGroup;
 use crate::world::{Theme, World};
 use cryptorun_client::lease::{Candidate, Tenure};
 use cryptorun_client::session::control::Caller;
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_platform::Platform;
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::random::SeededRandom;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -61,13 +60,9 @@ pub(crate) async fn supervise(world: Arc<World>, region_id: u64) {
                 }
                 3 => {
                     world.trace(format_args!("{address} is cut off"));
-                    world.state().network.cut_both(
-                        &[address],
-                        &crate::cluster::NODES,
-                        "application_cut",
-                    );
+                    world.cut(&[address], &NODES, "application_cut");
                     tokio::time::sleep(world.random_ms(500, 12_000)).await;
-                    world.state().network.reconnect("application_cut");
+                    world.reconnect("application_cut");
                 }
                 _ => {}
             }
@@ -89,27 +84,16 @@ fn start(
     let (lifetime_id, tasks, leave) =
         (world.next_lifetime_id(), Arc::<TaskGroup>::default(), CancellationToken::new());
     world.state().alive.insert(address, lifetime_id);
-    let platform = Platform {
-        clock: clock.clone(),
-        random: Arc::new(SeededRandom::new(world.random_u64())),
-        spawn: Arc::new(SimSpawn(tasks.clone())),
-        disk: Arc::new(SimDisk::new()),
-    };
+    let platform = world.platform(clock, &tasks, Arc::new(SimDisk::new()));
     let control = Caller::new(Arc::new(SimControl { world: world.clone(), address, lifetime_id }));
     let candidate = Candidate::start(scope(), control, &platform);
     let (client, state) = candidate.session();
-    let session = SimSession {
-        address,
-        lifetime_id,
-        state: state.clone(),
-        client: client.clone(),
-        clock: clock.clone(),
-    };
+    let (client, state, clock) = (client.clone(), state.clone(), clock.clone());
+    let session = SimSession { address, lifetime_id, state, client, clock };
     spawn(world, watch_leases(world.clone(), session.clone(), scope()));
     spawn(world, push_directives(world.clone(), session.clone()));
-    platform
-        .spawn
-        .spawn("program", Box::pin(run(world.clone(), session, candidate, leave.clone())));
+    let program = run(world.clone(), session, candidate, leave.clone());
+    platform.spawn.spawn("program", Box::pin(program));
     (tasks, leave)
 }
 

@@ -3,9 +3,9 @@
 use crate::mutants::Mutant;
 use crate::tally::Tally;
 use crate::world::{Options, Outcome, Theme, run};
+use cryptorun_platform::lock;
+use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::PoisonError;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The aggregated results of a range of seeds.
@@ -39,10 +39,9 @@ pub fn run_seeds(
     each: impl Fn(&Outcome) + Sync,
 ) -> Batch {
     let begun = Instant::now();
-    let batch = Mutex::new(Batch::default());
-    parallel_for(seeds, batch_options.jobs, |seed| {
+    let outcomes = parallel_map(seeds, batch_options.jobs, |seed| {
         if batch_options.time_limit.is_some_and(|within| begun.elapsed() >= within) {
-            return;
+            return None;
         }
         let mut outcome = run(seed, options);
         if batch_options.twice {
@@ -53,16 +52,17 @@ pub fn run_seeds(
             }
         }
         each(&outcome);
-        let mut batch = batch.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(outcome)
+    });
+    let mut batch = Batch::default();
+    for outcome in outcomes.into_iter().flatten() {
         batch.seeds += 1;
         batch.tally.merge(&outcome.tally);
         batch.events += outcome.events;
         if !outcome.violations.is_empty() {
-            batch.failed.push((seed, outcome.violations));
+            batch.failed.push((outcome.seed, outcome.violations));
         }
-    });
-    let mut batch = batch.into_inner().unwrap_or_else(PoisonError::into_inner);
-    batch.failed.sort();
+    }
     batch
 }
 
@@ -80,34 +80,33 @@ pub fn run_directed<T: RunSummary>(
     mutant: Option<&'static Mutant>,
     each: impl Fn(&Outcome, Theme) + Sync,
 ) -> (T, u64) {
-    let found = Mutex::new((T::default(), 0));
-    parallel_for(0..list.len() as u64, jobs, |at| {
-        let Some((seed, theme)) = usize::try_from(at).ok().and_then(|at| list.get(at)) else {
-            return;
-        };
-        let outcome = run(*seed, Options { theme: Some(*theme), mutant, ..Options::default() });
-        each(&outcome, *theme);
-        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
-        found.0.record(&outcome);
-        found.1 += u64::from(!outcome.violations.is_empty());
+    let outcomes = parallel_map(list.iter(), jobs, |&(seed, theme)| {
+        let outcome = run(seed, Options { theme: Some(theme), mutant, ..Options::default() });
+        each(&outcome, theme);
+        outcome
     });
-    found.into_inner().unwrap_or_else(PoisonError::into_inner)
+    let mut summary = T::default();
+    outcomes.iter().for_each(|outcome| summary.record(outcome));
+    (summary, outcomes.iter().filter(|it| !it.violations.is_empty()).count() as u64)
 }
 
-/// Calls `work` with each number on `jobs` threads. An idle thread takes the next number.
-pub fn parallel_for(numbers: std::ops::Range<u64>, jobs: usize, work: impl Fn(u64) + Sync) {
-    let next = AtomicU64::new(numbers.start);
+/// Maps `items` on `jobs` threads, keeping their order. An idle thread takes the next item.
+pub fn parallel_map<I: Iterator + Send, T: Send>(
+    items: I,
+    jobs: usize,
+    work: impl Fn(I::Item) -> T + Sync,
+) -> Vec<T> {
+    let (items, results) = (Mutex::new(items.enumerate()), Mutex::new(BTreeMap::new()));
+    let next = || lock(&items).next();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= numbers.end {
-                        return;
-                    }
-                    work(number);
+                while let Some((index, item)) = next() {
+                    let result = work(item);
+                    lock(&results).insert(index, result);
                 }
             });
         }
     });
+    std::mem::take(&mut *lock(&results)).into_values().collect()
 }

@@ -19,13 +19,12 @@ pub(crate) use leader_crash::{Trap, propose};
 pub use point::{Boundary, CrashMode, CrashPoint, all};
 pub use table::BoundarySummary;
 
-use crate::api_client;
 use crate::cluster::{Cluster, region};
 use crate::directed::{holder, other_regions, randomize_leader, wait_until_stable};
 use crate::net::spawn;
 use crate::network::{PERSON, WORKER, region_id_of};
-use crate::workload;
 use crate::world::World;
+use crate::{api_client, workload};
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, PromotionId, State};
 use cryptorun_platform::disk::Keep;
@@ -76,13 +75,6 @@ pub struct PromotionEnd {
     pub elapsed: Duration,
 }
 
-/// A killed process that is due to be restarted.
-#[derive(Clone, Copy, Debug)]
-enum Restart {
-    Node(u64),
-    Worker(u64),
-}
-
 /// The state of one boundary run.
 struct Run<'a> {
     world: &'a Arc<World>,
@@ -91,7 +83,8 @@ struct Run<'a> {
     trap: Arc<Trap>,
     /// The promotion's target region.
     to: u64,
-    restarts: Vec<(Duration, Restart)>,
+    /// The address of each killed process, and when it is restarted.
+    restarts: Vec<(Duration, u64)>,
     killed: u32,
     last_kill: Duration,
 }
@@ -134,9 +127,8 @@ impl Run<'_> {
         }
         if self.world.random_below(2) == 0 {
             // Let the target fall behind the third region, so that it has records to fetch.
-            let others = other_regions(self.to).map(|n| WORKER + n);
             self.world.trace(format_args!("{} falls behind", self.to));
-            self.world.state().network.cut_both(&[WORKER + self.to], &others, DATA_CUT_LABEL);
+            self.world.cut_data_path(self.to, DATA_CUT_LABEL);
             tokio::time::sleep(self.world.random_ms(1500, 4000)).await;
         }
         let region_too = self.world.random_below(2) == 0;
@@ -162,7 +154,7 @@ impl Run<'_> {
             }
             let (now, own) = (self.world.now(), self.promotion_under_test());
             if own.as_ref().is_some_and(|own| self.killed > 0 || own.is_at_step(Step::FetchTail)) {
-                self.world.state().network.reconnect(DATA_CUT_LABEL);
+                self.world.reconnect(DATA_CUT_LABEL);
             }
             if let Some(ended) = own.as_ref().and_then(|own| self.end_of(own)) {
                 self.trap.disarm();
@@ -216,7 +208,7 @@ impl Run<'_> {
         self.killed += 1;
         self.last_kill = world.now();
         let back = world.now() + world.random_ms(LEADER_DOWNTIME_MS.0, LEADER_DOWNTIME_MS.1);
-        self.restarts.push((back, Restart::Node(node)));
+        self.restarts.push((back, node));
         if self.killed > 1 {
             return;
         }
@@ -228,7 +220,7 @@ impl Run<'_> {
                 let long = world.random_below(3) > 0;
                 let (from, to) = if long { LONG_DOWNTIME_MS } else { SHORT_DOWNTIME_MS };
                 let back = world.now() + world.random_ms(from, to);
-                self.restarts.push((back, Restart::Worker(self.to)));
+                self.restarts.push((back, WORKER + self.to));
                 // If the promotion is rolled back, kill the leader that rolls it back as well.
                 let when = *world.pick(&[EntryStage::Appended, EntryStage::Applied]);
                 self.trap.arm(Trigger::At(CrashPoint::Undo), when);
@@ -241,11 +233,8 @@ impl Run<'_> {
         let starts = std::mem::take(&mut self.restarts);
         let (due, later) = starts.into_iter().partition(|(at, _)| *at <= now);
         self.restarts = later;
-        for (_, start) in due {
-            match start {
-                Restart::Node(id) => drop(self.cluster.start_node(id).await),
-                Restart::Worker(at) => drop(self.cluster.start_worker(at)),
-            }
+        for (_, address) in due {
+            self.cluster.start(address).await;
         }
     }
 
@@ -255,16 +244,13 @@ impl Run<'_> {
         let begun = self.world.now();
         while !self.world.has_violation() {
             self.restart_due_processes().await;
-            let found = match self.cluster.leader() {
-                Some(leader) => leader.node.with_machine(consistency::check_scope),
-                None => Err("there is no leader".to_owned()),
-            };
+            let found = self.cluster.query_leader(consistency::check_scope);
+            let found = found.unwrap_or(Err("there is no leader".to_owned()));
             match found {
                 Ok(()) if self.restarts.is_empty() => break,
                 Err(reason) if self.world.now() - begun > END_TIMEOUT => {
-                    return self
-                        .world
-                        .violation(format!("nothing_half: {}: {reason}", self.boundary));
+                    let text = format!("nothing_half: {}: {reason}", self.boundary);
+                    return self.world.violation(text);
                 }
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
@@ -274,7 +260,7 @@ impl Run<'_> {
 }
 
 fn check_audit(world: &World, cluster: &Cluster) {
-    let verdict = cluster.leader().map(|leader| leader.node.with_machine(audit::check));
+    let verdict = cluster.query_leader(audit::check);
     if let Err(reason) = verdict.unwrap_or(Err("there is no leader".to_owned())) {
         world.violation(format!("audit_tells: {reason}"));
     }
@@ -307,7 +293,8 @@ async fn request_and_approve(world: Arc<World>, boundary: Boundary, to: u64) {
         match own.map(|own| (own.id, &own.state)) {
             None => {
                 let request = workload::request_for(Some(boundary.kind), region(region_id_of(to)));
-                workload::request_promotion(&world, me, &ana, format!("b-{count}"), request).await;
+                let call = workload::UserCall::new(&world, me, &ana, format!("b-{count}"));
+                workload::request_promotion(call, request).await;
             }
             Some((id, State::Waiting)) => {
                 workload::approve(&world, me, id, &format!("a{count}")).await

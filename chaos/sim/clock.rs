@@ -6,7 +6,8 @@
 use crate::world::World;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{BootTime, Clock};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use cryptorun_platform::lock;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The boot, raw and wall clocks of one host.
@@ -57,7 +58,7 @@ impl SimClock {
     }
 
     fn params(&self) -> MutexGuard<'_, ClockParams> {
-        self.params.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.params)
     }
 
     /// Sets the boot clock's rate error from this moment on.

@@ -2,14 +2,14 @@
 
 use crate::clock::SimClock;
 use crate::diagnosis::{self, Label};
-use crate::invariants::{Event, data_complete};
+use crate::invariants::{Event, Violation, data_complete};
 use crate::nemesis::{self, Nemesis};
 use crate::net::spawn;
 use crate::network::{PERSON, WORKER};
 use crate::stories::{self, Story};
 use crate::world::{Theme, World};
 use crate::{api_client, application, boundaries, node, pager, worker, workload};
-use cryptorun_control::api::ReadQuery;
+use cryptorun_control::service::{ReadQuery, Service};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::model::promotion::State;
@@ -20,6 +20,7 @@ use cryptorun_core::types::time::{Millis, Profile, Timing};
 use cryptorun_core::wire::InitRequest;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_raft::MemoryStore;
+use cryptorun_worker::storage::fenced_log::fence::SinkView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -200,32 +201,33 @@ impl Cluster {
         Self { nodes: nodes.into(), workers: workers.into(), faulty_disks: BTreeSet::new(), world }
     }
 
+    /// Starts the node or worker at `address` unless it is running. Returns `false` if it fails to start.
+    pub async fn start(&mut self, address: u64) -> bool {
+        match address {
+            0..WORKER => self.start_node(address).await,
+            _ => self.start_worker(address - WORKER),
+        }
+    }
+
     /// Starts a node unless it is running. Returns `false` if it fails to start.
     pub async fn start_node(&mut self, id: u64) -> bool {
-        if self.world.state().alive.contains_key(&id) {
-            return true;
-        }
-        let Some(host) = self.nodes.get_mut(&id) else { return true };
-        match node::start(&self.world, id, host).await {
-            Ok(()) => true,
-            Err(reason) => self.record_failed_start(id, &reason),
-        }
+        let is_down = !self.world.state().alive.contains_key(&id);
+        let Some(host) = self.nodes.get_mut(&id).filter(|_| is_down) else { return true };
+        let started = node::start(&self.world, id, host).await;
+        self.record_start(id, started)
     }
 
     /// Starts a region's worker unless it is running. Returns `false` if it fails to start.
     pub fn start_worker(&mut self, region_id: u64) -> bool {
-        if self.world.state().alive.contains_key(&(WORKER + region_id)) {
-            return true;
-        }
-        let Some(host) = self.workers.get_mut(&region_id) else { return true };
-        match worker::start(&self.world, region_id, host) {
-            Ok(()) => true,
-            Err(reason) => self.record_failed_start(WORKER + region_id, &reason),
-        }
+        let is_down = !self.world.state().alive.contains_key(&(WORKER + region_id));
+        let Some(host) = self.workers.get_mut(&region_id).filter(|_| is_down) else { return true };
+        let started = worker::start(&self.world, region_id, host);
+        self.record_start(WORKER + region_id, started)
     }
 
-    /// Records a failed start, which is a violation unless the process has a disk fault. Always returns `false`.
-    fn record_failed_start(&mut self, end: u64, reason: &str) -> bool {
+    /// Returns whether a process started. A failed start is a violation unless the process has a disk fault.
+    fn record_start(&self, end: u64, started: Result<(), Violation>) -> bool {
+        let Err(reason) = started else { return true };
         self.world.trace(format_args!("{end} does not start: {reason}"));
         if !self.faulty_disks.contains(&end) {
             self.world.violation(format!("starts: {end}: {reason}"));
@@ -237,13 +239,8 @@ impl Cluster {
     /// Crashes a node by cutting its I/O. Its tasks keep running, but have no effect.
     pub fn crash_node(&mut self, id: u64, keep: Keep) {
         let world = self.world.clone();
-        let handle = {
-            let mut state = world.state();
-            state.alive.remove(&id);
-            state.services.remove(&id);
-            state.frozen.remove(&id);
-            state.nodes.remove(&id)
-        };
+        world.state().cut_io(id);
+        let handle = world.state().nodes.remove(&id);
         let (Some(handle), Some(host)) = (handle, self.nodes.get_mut(&id)) else { return };
         world.tally("crashes");
         let pending = host.disk.pending();
@@ -277,13 +274,8 @@ impl Cluster {
     /// Crashes a worker by aborting all of its tasks.
     pub fn crash_worker(&mut self, region_id: u64, keep: Keep) {
         let (world, end) = (self.world.clone(), WORKER + region_id);
-        let handle = {
-            let mut state = world.state();
-            state.alive.remove(&end);
-            state.services.remove(&end);
-            state.frozen.remove(&end);
-            state.workers.remove(&end)
-        };
+        world.state().cut_io(end);
+        let handle = world.state().workers.remove(&end);
         let (Some(handle), Some(host)) = (handle, self.workers.get_mut(&region_id)) else { return };
         let pending = host.disk.pending();
         world.trace(format_args!("w{region_id} CRASH {keep:?}, {pending} changes pending"));
@@ -303,11 +295,28 @@ impl Cluster {
         if !host.disk.files().is_empty() {
             self.world.tally("disk_wiped");
         }
-        (host.disk, host.acknowledged) = Default::default();
+        self.replace_worker_disk(region_id, SimDisk::default(), "wiped");
+    }
+
+    /// Gives a crashed worker another disk, which loses the data on its own. `how` is for the trace.
+    pub fn replace_worker_disk(&mut self, region_id: u64, disk: SimDisk, how: &str) {
+        let (Some(host), worker) = (self.workers.get_mut(&region_id), WORKER + region_id) else {
+            return;
+        };
+        (host.disk, host.acknowledged) = (disk, Default::default());
         host.disks_lost += 1;
-        self.world.trace(format_args!("disk of {} is wiped", WORKER + region_id));
-        self.world.state().damaged_files.retain(|(end, _)| *end != WORKER + region_id);
-        self.world.emit(&Event::Wiped { worker: WORKER + region_id });
+        self.world.trace(format_args!("disk of {worker} is {how}"));
+        self.world.state().damaged_files.retain(|(address, _)| *address != worker);
+        self.world.emit(&Event::Wiped { worker });
+    }
+
+    pub fn has_lost_a_disk(&self) -> bool {
+        self.workers.values().any(|host| host.disks_lost > 0)
+    }
+
+    /// Queries the leader's state machine. Returns `None` while there is no leader.
+    pub fn query_leader<T>(&self, query: impl FnOnce(&Machine) -> T) -> Option<T> {
+        self.leader().map(|leader| leader.node.with_machine(query))
     }
 
     pub fn nodes_up(&self) -> Vec<u64> {
@@ -357,13 +366,9 @@ impl Cluster {
         for _ in 0..10 {
             let (caller, request) =
                 (root.clone(), InitRequest { expect: 3, config: config.clone() });
-            let response = api_client::call_api(
-                &self.world,
-                PERSON + 1,
-                1,
-                Duration::from_secs(30),
-                move |api| async move { api.init(&caller, request).await },
-            );
+            let init = move |api: Service| async move { api.init(&caller, request).await };
+            let response =
+                api_client::call_api(&self.world, PERSON + 1, 1, Duration::from_secs(30), init);
             match response.await {
                 Ok(Ok(_)) => return true,
                 other => self.world.trace(format_args!("founding: {other:?}")),
@@ -398,13 +403,10 @@ impl Cluster {
                 if stopped > NODES.len() {
                     world.violation(format!("converges: {end} stops though its disk is healthy"));
                 }
-                match end {
-                    0..WORKER => drop(self.start_node(end).await),
-                    _ => drop(self.start_worker(end - WORKER)),
-                }
+                self.start(end).await;
             }
             // A holder that lost its disk is not granted its scope again: the controller asks approvers.
-            if self.workers.values().any(|host| host.disks_lost > 0) && self.awaits_approval() {
+            if self.has_lost_a_disk() && self.awaits_approval() {
                 workload::resolve_open_requests(&world).await;
             }
             if round % 5 == 0 && self.has_converged() {
@@ -418,7 +420,7 @@ impl Cluster {
     fn awaits_approval(&self) -> bool {
         let is_waiting =
             |machine: &Machine| machine.promotions().values().any(|it| it.state == State::Waiting);
-        self.leader().is_some_and(|leader| leader.node.with_machine(is_waiting))
+        self.query_leader(is_waiting) == Some(true)
     }
 
     fn has_converged(&self) -> bool {
@@ -461,14 +463,8 @@ impl Cluster {
             let sink = |worker: &worker::WorkerHandle| {
                 let handle = worker.shared.handles.get(id)?;
                 let (view, role) = (handle.sink.view(), handle.status.borrow().role);
-                Some((
-                    worker.address,
-                    role,
-                    view.end.seq,
-                    view.highest_token,
-                    view.sealed,
-                    view.degraded,
-                ))
+                let SinkView { end, highest_token, sealed, degraded, .. } = view;
+                Some((worker.address, role, end.seq, highest_token, sealed, degraded))
             };
             let sinks: Vec<_> = state.workers.values().filter_map(sink).collect();
             let scope = state.nodes.values().next().map(|n| {

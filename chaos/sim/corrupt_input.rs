@@ -59,11 +59,7 @@ fn fuzz_decoder(
     let more = (0..runs).map(|_| mutate(&samples, &random));
     for input in first.chain(more) {
         result.runs += 1;
-        let decoded = catch_panics(|| {
-            decoder(&input);
-            Ok(())
-        });
-        if let Err(why) = decoded {
+        if let Err(why) = catch_panics(|| decoder(&input)) {
             result.failure = Some((input, why));
             break;
         }

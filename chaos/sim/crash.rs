@@ -18,12 +18,13 @@ pub mod part;
 pub mod power;
 mod sink;
 
+use crate::invariants::Violation;
+use crate::parallel_map;
 use part::Component;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, Once, PoisonError};
+use std::sync::Once;
 
 /// The maximum number of failures that are printed. Further ones are only counted.
 const MAX_PRINTED_FAILURES: usize = 20;
@@ -105,24 +106,15 @@ fn every<P: Component>(part: &P, options: CrashOptions) -> Report {
 
 /// Calls `work` in parallel with every `options.stride`th number below `count`, and merges the reports.
 fn run_cases(count: u64, options: CrashOptions, work: impl Fn(u64, &mut Report) + Sync) -> Report {
-    let next = AtomicU64::new(0);
-    let all = Mutex::new(Report::default());
-    std::thread::scope(|scope| {
-        for _ in 0..options.jobs.max(1) {
-            scope.spawn(|| {
-                let mut own = Report::default();
-                loop {
-                    let at = next.fetch_add(options.stride.max(1), Ordering::Relaxed);
-                    if at >= count {
-                        break;
-                    }
-                    work(at, &mut own);
-                }
-                all.lock().unwrap_or_else(PoisonError::into_inner).merge(own);
-            });
-        }
+    let cases = (0..count).step_by(options.stride.max(1) as usize);
+    let reports = parallel_map(cases, options.jobs, |case| {
+        let mut report = Report::default();
+        work(case, &mut report);
+        report
     });
-    all.into_inner().unwrap_or_else(PoisonError::into_inner)
+    let mut all = Report::default();
+    reports.into_iter().for_each(|report| all.merge(report));
+    all
 }
 
 thread_local! {
@@ -148,7 +140,7 @@ pub(crate) fn count_panics() {
 }
 
 /// Runs `work` on this thread, and turns a panic in it or in any of its tasks into an error.
-pub(crate) fn catch_panics<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, Violation> {
     let before = PANICS.get();
     GUARDED.set(true);
     let done = catch_unwind(AssertUnwindSafe(work));
@@ -156,7 +148,7 @@ pub(crate) fn catch_panics<T>(work: impl FnOnce() -> Result<T, String>) -> Resul
     if PANICS.get() > before {
         return Err(LAST.with_borrow(|last| format!("panic: {last}")));
     }
-    done.unwrap_or_else(|_| Err("panic".to_owned()))
+    done.map_err(|_| "panic".to_owned())
 }
 
 #[cfg(test)]

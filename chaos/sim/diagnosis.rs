@@ -11,8 +11,8 @@ mod fault;
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::{Cluster, region};
-use crate::directed::wait_until_stable;
+use crate::cluster::Cluster;
+use crate::directed::{UnknownName, find_by_name, wait_until_stable};
 use crate::world::{Outcome, World};
 use cryptorun_control::history::{LineBody, ReportHistory};
 use cryptorun_control::views;
@@ -108,10 +108,9 @@ impl fmt::Display for Label {
 }
 
 impl FromStr for Label {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|label| label.as_str() == text);
-        found.ok_or_else(|| format!("no label '{text}'"))
+    type Err = UnknownName;
+    fn from_str(text: &str) -> Result<Self, UnknownName> {
+        find_by_name("label", text, Self::ALL, "")
     }
 }
 
@@ -153,26 +152,24 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, label: Label)
     }
     fault::add_noise(world);
     tokio::time::sleep(world.random_ms(3000, 9000)).await;
-    let mut fault = Fault::random(world, cluster, label);
+    let fault = Fault::random(world, cluster, label);
     let (begun, end) =
         (world.now(), world.now() + world.random_ms(FAULT_DURATION_MS.0, FAULT_DURATION_MS.1));
     world.trace(format_args!("fault {label}: {fault:?}"));
-    fault.begin(cluster).await;
+    fault.begin(cluster);
     let mut samples: Vec<(Duration, Vec<Diagnosis>)> = Vec::new();
     while world.now() < end && !world.has_violation() {
-        fault.sustain(cluster, POLL_INTERVAL).await;
+        fault.sustain(world, POLL_INTERVAL).await;
         drop(cluster.reap());
         let diagnosed = sample_diagnoses(cluster, &fault);
         if samples.last().is_none_or(|(_, before)| top_class(before) != top_class(&diagnosed)) {
-            world.trace(format_args!(
-                "said {:?}",
-                diagnosed.iter().map(summarize).collect::<Vec<_>>()
-            ));
+            let summaries: Vec<_> = diagnosed.iter().map(summarize).collect();
+            world.trace(format_args!("said {summaries:?}"));
         }
         samples.push((world.now() - begun, diagnosed));
     }
     check_no_false_promotion(world, cluster, label);
-    fault.end(cluster).await;
+    fault.end(world);
     let result = evaluate(world, &fault, &samples);
     world.trace(format_args!("called {result:?}"));
     world.state().outcome.diagnosis = Some(result);
@@ -186,8 +183,7 @@ fn sample_diagnoses(cluster: &Cluster, fault: &Fault) -> Vec<Diagnosis> {
         let lost = handle.api.log().quorum_lost_for();
         return handle.node.with_machine(|machine| views::diagnoses(machine, lost));
     }
-    let leader = cluster.leader();
-    leader.map(|leader| leader.node.with_machine(diagnose)).unwrap_or_default()
+    cluster.query_leader(diagnose).unwrap_or_default()
 }
 
 fn summarize(found: &Diagnosis) -> String {
@@ -205,7 +201,7 @@ fn evaluate(
     fault: &Fault,
     samples: &[(Duration, Vec<Diagnosis>)],
 ) -> DiagnosisResult {
-    let label = fault.label();
+    let label = fault.label;
     let mut votes: BTreeMap<(&'static str, bool), usize> = BTreeMap::new();
     for (_, diagnosed) in samples.iter().rev().take(FINAL_SAMPLES) {
         let class = top_class(diagnosed);
@@ -348,8 +344,4 @@ impl fmt::Display for ConfusionMatrix {
 
 fn secs(span: Option<&Duration>) -> String {
     span.map_or("never".to_owned(), |span| format!("{:.0} s", span.as_secs_f64()))
-}
-
-fn region_name(region_id: u64) -> cryptorun_core::types::region::RegionName {
-    region(region_id).into()
 }

@@ -10,18 +10,36 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A name on the command line that matches no directed run.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("no {kind} '{name}'{hint}")]
+pub struct UnknownName {
+    kind: &'static str,
+    name: String,
+    hint: String,
+}
+
+/// Returns the item that is displayed as `name`. `kind` and `hint` are for the error message.
+pub(crate) fn find_by_name<T: ToString>(
+    kind: &'static str,
+    name: &str,
+    all: impl IntoIterator<Item = T>,
+    hint: &str,
+) -> Result<T, UnknownName> {
+    let found = all.into_iter().find(|item| item.to_string() == name);
+    found.ok_or_else(|| UnknownName { kind, name: name.to_owned(), hint: hint.to_owned() })
+}
+
 /// Waits until the warm scope has a holder and every region has reported, then for a few more seconds. Records a
 /// violation and returns `false` if that takes over a minute.
 pub(crate) async fn wait_until_stable(world: &World, cluster: &Cluster) -> bool {
     for _ in 0..60 {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let held = cluster.leader().is_some_and(|leader| {
-            leader.node.with_machine(|machine| {
-                machine.live_lease(&warm()).is_some()
-                    && machine.regions().values().all(|record| record.reported_at.is_some())
-            })
+        let held = cluster.query_leader(|machine| {
+            machine.live_lease(&warm()).is_some()
+                && machine.regions().values().all(|record| record.reported_at.is_some())
         });
-        if held {
+        if held == Some(true) {
             tokio::time::sleep(world.random_ms(6000, 10_000)).await;
             return true;
         }

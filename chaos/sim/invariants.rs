@@ -30,6 +30,8 @@ mod tokens_grow;
 mod vacancies_reported;
 mod visible_once;
 
+use crate::cluster::warm;
+use crate::state_coverage::RareStates;
 use crate::tally::Tally;
 use crate::world::Theme;
 use cryptorun_control::log::Committed;
@@ -47,8 +49,8 @@ use std::time::Duration;
 /// An observation that is passed to the invariants. `worker` fields hold the network address of a worker or
 /// application, and all times are true simulated time.
 pub enum Event<'a> {
-    /// A node applied a log entry.
-    Applied { node: u64, seen: AppliedEntry<'a> },
+    /// A node applied a log entry. `is_first` is set if no node has applied this or a later index before.
+    Applied { node: u64, seen: AppliedEntry<'a>, is_first: bool },
     /// A node installed a snapshot from a peer.
     Installed {
         node: u64,
@@ -109,69 +111,109 @@ pub enum Event<'a> {
     End { machine: &'a Machine },
 }
 
+/// The description of a failed check.
+pub type Violation = String;
+
 /// A property that must hold throughout a run.
-pub trait Invariant: Send {
-    /// Returns the name that prefixes this invariant's violations, which is also its file name.
-    fn name(&self) -> &'static str;
-
-    /// Returns the scope whose lease, sink and write events this invariant observes, or `None` for all scopes.
-    fn scope(&self) -> Option<&ScopeId> {
-        None
-    }
-
-    /// Processes an event at true time `now`. Returns a description of the violation, if there is one.
-    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String>;
-
-    /// Adds the coverage counts that were collected since the last call to `tally`.
-    fn flush_tally(&mut self, tally: &mut Tally) {
-        let _ = tally;
-    }
+pub(crate) trait Invariant: Send {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation>;
 }
 
-/// Creates the invariants that apply to a theme.
-pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
-    let drift_bounded = theme != Theme::Wild;
-    let mut all: Vec<Box<dyn Invariant>> = vec![
-        Box::<one_leader::OneLeader>::default(),
-        Box::<hashes_agree::HashesAgree>::default(),
-        Box::<answers_kept::AnswersKept>::default(),
-        Box::<carried_out_once::CarriedOutOnce>::default(),
-        Box::<reads_fresh::ReadsFresh>::default(),
-        Box::<linearizable::Linearizable>::default(),
-        Box::new(tokens_grow::TokensGrow::new(drift_bounded)),
-        Box::<people_agree::PeopleAgree>::default(),
-        Box::<promotions_end::PromotionsEnd>::default(),
-        Box::<audit_chain::AuditChain>::default(),
-        Box::<conservation::Conservation>::default(),
-        Box::<pauses_respected::PausesRespected>::default(),
-        Box::<directives_newest::DirectivesNewest>::default(),
-        Box::<crate::state_coverage::RareStates>::default(),
-    ];
-    if drift_bounded {
-        all.push(Box::<deadlines_honest::DeadlinesHonest>::default());
-        all.push(Box::<steps_in_time::StepsInTime>::default());
-        all.push(Box::<vacancies_reported::VacanciesReported>::default());
+/// The facts about a run that an invariant receives with each event.
+pub(crate) struct Context<'a> {
+    /// The true time of the event.
+    now: Duration,
+    /// The scope that the invariant watches. The warm scope if it watches the whole cluster.
+    scope: &'a ScopeId,
+    /// Whether clock rates stay within the protocol's tolerance.
+    drift_bounded: bool,
+    pub tally: &'a mut Tally,
+}
+
+/// The invariants of one run.
+#[derive(Default)]
+pub(crate) struct Invariants {
+    /// Each invariant with the name that prefixes its violations, and its scope unless it watches the whole cluster.
+    all: Vec<(&'static str, Option<ScopeId>, Box<dyn Invariant>)>,
+    drift_bounded: bool,
+}
+
+impl Invariants {
+    /// Creates the invariants that apply to a theme.
+    pub fn new(theme: Theme, scopes: &[ScopeId]) -> Self {
+        let mut all = Self { all: Vec::new(), drift_bounded: theme != Theme::Wild };
+        all.add::<one_leader::OneLeader>("one_leader", None);
+        all.add::<hashes_agree::HashesAgree>("hashes_agree", None);
+        all.add::<answers_kept::AnswersKept>("answers_kept", None);
+        all.add::<carried_out_once::CarriedOutOnce>("carried_out_once", None);
+        all.add::<reads_fresh::ReadsFresh>("reads_fresh", None);
+        all.add::<linearizable::Linearizable>("linearizable", None);
+        all.add::<tokens_grow::TokensGrow>("tokens_grow", None);
+        all.add::<people_agree::PeopleAgree>("people_agree", None);
+        all.add::<promotions_end::PromotionsEnd>("promotions_end", None);
+        all.add::<audit_chain::AuditChain>("audit_chain", None);
+        all.add::<conservation::Conservation>("conservation", None);
+        all.add::<pauses_respected::PausesRespected>("pauses_respected", None);
+        all.add::<directives_newest::DirectivesNewest>("directives_newest", None);
+        all.add::<RareStates>("rare_states", Some(&warm()));
+        if all.drift_bounded {
+            all.add::<deadlines_honest::DeadlinesHonest>("deadlines_honest", None);
+            all.add::<steps_in_time::StepsInTime>("steps_in_time", None);
+            all.add::<vacancies_reported::VacanciesReported>("vacancies_reported", None);
+        }
+        let application = (!theme.is_directed()).then(crate::application::scope);
+        for id in scopes.iter().chain(&application) {
+            let scope = Some(id);
+            all.add::<one_holder::OneHolder>("one_holder", scope);
+            if id.is_application() {
+                all.add::<one_program::OneProgram>("one_program", scope);
+            } else {
+                all.add::<visible_once::VisibleOnce>("visible_once", scope);
+                all.add::<accepted_in_range::AcceptedInRange>("accepted_in_range", scope);
+                all.add::<fence_holds::FenceHolds>("fence_holds", scope);
+                all.add::<grants_sealed::GrantsSealed>("grants_sealed", scope);
+            }
+            // A hot scope moves away from a live holder whose feed is down.
+            if all.drift_bounded && id.tier != Tier::Hot {
+                all.add::<no_false_failover::NoFalseFailover>("no_false_failover", scope);
+            }
+            if matches!(theme, Theme::OneLink | Theme::ControlOnly) {
+                all.add::<leases_stay::LeasesStay>("leases_stay", scope);
+            }
+        }
+        all
     }
-    let application = (!theme.is_directed()).then(crate::application::scope);
-    for scope in scopes.iter().chain(&application) {
-        all.push(Box::new(one_holder::OneHolder::new(scope.clone(), drift_bounded)));
-        if scope.is_application() {
-            all.push(Box::new(one_program::OneProgram::new(scope.clone(), drift_bounded)));
-        } else {
-            all.push(Box::new(visible_once::VisibleOnce::new(scope.clone(), drift_bounded)));
-            all.push(Box::new(accepted_in_range::AcceptedInRange::new(scope.clone())));
-            all.push(Box::new(fence_holds::FenceHolds::new(scope.clone())));
-            all.push(Box::new(grants_sealed::GrantsSealed::new(scope.clone())));
-        }
-        // A hot scope moves away from a live holder whose feed is down.
-        if drift_bounded && scope.tier != Tier::Hot {
-            all.push(Box::new(no_false_failover::NoFalseFailover::new(scope.clone())));
-        }
-        if matches!(theme, Theme::OneLink | Theme::ControlOnly) {
-            all.push(Box::new(leases_stay::LeasesStay::new(scope.clone())));
-        }
+
+    fn add<T: Invariant + Default + 'static>(
+        &mut self,
+        name: &'static str,
+        scope: Option<&ScopeId>,
+    ) {
+        self.all.push((name, scope.cloned(), Box::<T>::default()));
     }
-    all
+
+    /// Checks an event, and returns the violations. An event of one scope is hidden from other scopes' invariants.
+    pub fn observe(
+        &mut self,
+        now: Duration,
+        event_scope: Option<&ScopeId>,
+        event: &Event<'_>,
+        tally: &mut Tally,
+    ) -> Vec<Violation> {
+        let (drift_bounded, warm, mut violations) = (self.drift_bounded, warm(), Vec::new());
+        for (name, own, invariant) in &mut self.all {
+            if own.as_ref().zip(event_scope).is_some_and(|(own, scope)| own != scope) {
+                continue;
+            }
+            let scope = own.as_ref().unwrap_or(&warm);
+            let mut context = Context { now, scope, drift_bounded, tally };
+            if let Err(reason) = invariant.observe(&mut context, event) {
+                let scope = own.as_ref().map(|scope| format!("{scope}: ")).unwrap_or_default();
+                violations.push(format!("{name}: {scope}{reason}"));
+            }
+        }
+        violations
+    }
 }
 
 /// Returns the payload of an applied entry, or `None` for a blank or membership entry.

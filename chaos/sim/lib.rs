@@ -23,6 +23,7 @@ pub mod crash;
 pub mod diagnosis;
 mod directed;
 pub mod explain;
+mod faults;
 mod final_checks;
 pub mod invariants;
 mod log;
@@ -44,7 +45,8 @@ mod worker;
 mod workload;
 pub mod world;
 
-pub use batch::{Batch, BatchOptions, RunSummary, parallel_for, run_directed, run_seeds};
+pub use batch::{Batch, BatchOptions, RunSummary, parallel_map, run_directed, run_seeds};
+pub use directed::UnknownName;
 pub use mutants::Mutant;
 pub use world::{Options, Outcome, Theme, run};
 

@@ -8,10 +8,9 @@ use cryptorun_chaos::diagnosis::{self, ConfusionMatrix, Label};
 use cryptorun_chaos::stories::{self, Story};
 use cryptorun_chaos::{
     Batch, BatchOptions, Mutant, Options, Outcome, RunSummary, Theme, corrupt_input, crash,
-    explain, mutants, parallel_for, run, run_directed, run_seeds, tally,
+    explain, mutants, parallel_map, run, run_directed, run_seeds, tally,
 };
 use cryptorun_platform::settings::parse_duration;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
@@ -124,20 +123,15 @@ impl DirectedArgs {
             progress.increment();
             each(outcome);
             if !outcome.violations.is_empty() {
-                self.print_failure(outcome, theme);
+                let (seed, violations) = (outcome.seed, outcome.violations.join("\n    "));
+                println!("seed {seed} {theme}: {violations}");
+                println!("    {}", explain_command(seed, Some(theme), self.mutant));
             }
         });
         if self.table {
             println!("{table}");
         }
         (table, bad)
-    }
-
-    /// Prints a run's violations and the command that replays it.
-    fn print_failure(&self, outcome: &Outcome, theme: Theme) {
-        let seed = outcome.seed;
-        println!("seed {seed} {theme}: {}", outcome.violations.join("\n    "));
-        println!("    {}", explain_command(seed, Some(theme), self.mutant));
     }
 }
 
@@ -273,16 +267,20 @@ enum Verb {
     },
 }
 
-fn mutant(name: &str) -> Result<&'static Mutant, String> {
-    let mutant = mutants::find_by_name(name).ok_or_else(|| {
-        let names: Vec<_> = mutants::ALL.iter().map(|mutant| mutant.name).collect();
-        format!("no mutant '{name}'; known: {}", names.join(", "))
-    })?;
-    match mutants::is_built(mutant) {
-        true => Ok(mutant),
-        false => Err(format!(
-            "'{name}' is a patch of the product: chaos/sim/mutants/build makes a program that has it"
-        )),
+#[derive(Debug, thiserror::Error)]
+enum MutantError {
+    #[error("no mutant '{0}'; known: {1}")]
+    Unknown(String, String),
+    #[error("'{0}' is a patch of the product: chaos/sim/mutants/build makes a program that has it")]
+    NotBuilt(String),
+}
+
+fn mutant(name: &str) -> Result<&'static Mutant, MutantError> {
+    let known = || mutants::ALL.iter().map(|it| it.name).collect::<Vec<_>>().join(", ");
+    match mutants::find_by_name(name) {
+        Some(mutant) if mutants::is_built(mutant) => Ok(mutant),
+        Some(_) => Err(MutantError::NotBuilt(name.to_owned())),
+        None => Err(MutantError::Unknown(name.to_owned(), known())),
     }
 }
 
@@ -616,27 +614,19 @@ fn find_mutant(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<Caug
 /// Searches for each mutant from each starting seed, and prints a table. Returns whether every mutant was caught from
 /// most starting seeds, and the overall median is within [`MAX_MEDIAN_SEEDS`].
 fn run_mutants(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -> bool {
-    let rows = Mutex::new(BTreeMap::new());
-    parallel_for(0..mutants.len() as u64, jobs, |at| {
-        let Some((at, mutant)) =
-            usize::try_from(at).ok().and_then(|at| Some((at, mutants.get(at)?)))
-        else {
-            return;
-        };
+    let rows = parallel_map(mutants.iter(), jobs, |mutant| {
         let begun = Instant::now();
         let caught: Vec<Option<Caught>> =
             START_SEEDS[..starts].iter().map(|s| find_mutant(mutant, *s, seconds)).collect();
         let seeds = caught.iter().map(|caught| caught.as_ref().map(|c| c.seeds));
         let (seeds, took): (Vec<_>, _) = (seeds.collect(), begun.elapsed());
         eprintln!("{}: {seeds:?} seeds in {:.0} s", mutant.name, took.as_secs_f64());
-        rows.lock().unwrap_or_else(PoisonError::into_inner).insert(at, caught);
+        caught
     });
-    let rows = rows.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!("| mutant | what is wrong | caught by | seeds, median | most |");
     println!("| --- | --- | --- | --- | --- |");
     let (mut all, mut medians) = (true, Vec::new());
-    for (at, caught) in rows {
-        let mutant = mutants[at];
+    for (mutant, caught) in mutants.iter().zip(rows) {
         let mut by: Vec<&str> = caught.iter().flatten().map(|c| c.by.as_str()).collect();
         by.sort_unstable();
         by.dedup();

@@ -47,6 +47,11 @@ pub(crate) fn sources() -> Vec<Source> {
     symbols.map(|symbol| Source { venue: VenueId::Kraken, symbol }).collect()
 }
 
+/// Returns the source with the most trades.
+pub(crate) fn busiest_source() -> Source {
+    sources().swap_remove(0)
+}
+
 /// Returns true time as the venue's clock shows it.
 pub(crate) fn now_us(world: &World) -> u64 {
     epoch_us() + u64::try_from(world.now().as_micros()).unwrap_or(0)

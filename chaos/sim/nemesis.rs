@@ -9,20 +9,22 @@ mod restore;
 
 use crate::api_client;
 use crate::clock::MAX_DRIFT_PPM;
-use crate::cluster::{Cluster, NODES};
+use crate::cluster::{Cluster, NODES, warm};
+use crate::directed::other_regions;
 use crate::invariants::Event;
 use crate::net::spawn;
 use crate::network::{PERSON, WORKER, addresses_of};
+use crate::worker::WorkerHandle;
 use crate::world::{Theme, World};
 use cryptorun_control::log::Proposal;
 use cryptorun_core::model::command::{Command, Grant};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, TransferRequest};
-use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
+use cryptorun_platform::clock::Clock as _;
+use cryptorun_platform::disk::{DiskFault, Keep};
 use cryptorun_worker::storage::fenced_log::fence::SinkError;
 use cryptorun_worker::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
 use std::collections::BTreeMap;
@@ -35,8 +37,8 @@ const RESTART_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A scheduled action that ends a fault.
 #[derive(Clone, Copy, Debug)]
 enum Undo {
-    StartNode(u64),
-    StartWorker(u64),
+    /// Starts the node or worker at this address.
+    Start(u64),
     Thaw(u64),
     Reconnect(&'static str),
     Network,
@@ -70,6 +72,11 @@ impl Nemesis {
         self.timeline.insert((self.world.now() + after, self.next_seq), undo);
     }
 
+    /// Schedules `undo` after a random delay of `from_ms..to_ms`.
+    fn schedule_in(&mut self, from_ms: u64, to_ms: u64, undo: Undo) {
+        self.schedule(self.world.random_ms(from_ms, to_ms), undo);
+    }
+
     /// Waits for a random time while running the recoveries that fall due, then injects the next fault.
     pub async fn step(&mut self, cluster: &mut Cluster) {
         let until = self.world.now() + self.world.random_ms(150, 1900);
@@ -78,13 +85,7 @@ impl Nemesis {
             let wake = due.map_or(until, |at| at.min(until));
             tokio::time::sleep(wake.saturating_sub(self.world.now())).await;
             for address in cluster.reap() {
-                let undo = if address < WORKER {
-                    Undo::StartNode(address)
-                } else {
-                    Undo::StartWorker(address - WORKER)
-                };
-                let after = self.world.random_ms(100, 3000);
-                self.schedule(after, undo);
+                self.schedule_in(100, 3000, Undo::Start(address));
             }
             match self.timeline.first_entry() {
                 Some(first) if first.key().0 <= self.world.now() => {
@@ -104,20 +105,15 @@ impl Nemesis {
     async fn undo(&mut self, cluster: &mut Cluster, undo: Undo) {
         let world = self.world.clone();
         match undo {
-            Undo::StartNode(id) => {
-                if !cluster.start_node(id).await {
-                    self.schedule(RESTART_RETRY_DELAY, Undo::StartNode(id));
+            Undo::Start(address) => {
+                if !cluster.start(address).await {
+                    self.schedule(RESTART_RETRY_DELAY, undo);
                 }
             }
-            Undo::StartWorker(region_id) => {
-                if !cluster.start_worker(region_id) {
-                    self.schedule(RESTART_RETRY_DELAY, Undo::StartWorker(region_id));
-                }
-            }
-            Undo::Thaw(address) => thaw(&world, address),
+            Undo::Thaw(address) => world.thaw(address),
             Undo::Reconnect(label) => {
                 world.trace(format_args!("mend {label}"));
-                world.state().network.reconnect(label);
+                world.reconnect(label);
             }
             Undo::Network => {
                 world.trace(format_args!("the network is quiet"));
@@ -127,8 +123,7 @@ impl Nemesis {
                 state.network.cut = cut;
             }
             Undo::Disk(address, full) => {
-                let failed = disk_of(cluster, address).zip(full);
-                if failed.is_some_and(|(disk, from)| disk.changes() > from) {
+                if full.is_some_and(|from| cluster.disk(address).changes() > from) {
                     world.tally("disk_full");
                 }
                 heal_disk(cluster, address);
@@ -144,28 +139,18 @@ impl Nemesis {
                     host.omitted.clear();
                 }
                 cluster.crash_worker(region_id, Keep::Everything);
-                self.schedule(Duration::ZERO, Undo::StartWorker(region_id));
+                self.schedule(Duration::ZERO, Undo::Start(WORKER + region_id));
             }
-            Undo::WallClock(address) => {
-                if let Some(clock) = clock_of(cluster, address) {
-                    clock.set_wall(0);
-                }
-            }
-            Undo::ClockRate(address) => {
-                if let Some(clock) = clock_of(cluster, address) {
-                    clock.set_rate(0);
-                }
-            }
+            Undo::WallClock(address) => cluster.clock(address).set_wall(0),
+            Undo::ClockRate(address) => cluster.clock(address).set_rate(0),
             Undo::FlapOn(a, b, left) => {
-                world.state().network.cut_both(&addresses_of(a), &addresses_of(b), "flapping_link");
-                let after = world.random_ms(100, 900);
-                self.schedule(after, Undo::FlapOff(a, b, left));
+                world.cut_link(a, b, "flapping_link");
+                self.schedule_in(100, 900, Undo::FlapOff(a, b, left));
             }
             Undo::FlapOff(a, b, left) => {
-                world.state().network.reconnect("flapping_link");
+                world.reconnect("flapping_link");
                 if left > 0 {
-                    let after = world.random_ms(100, 900);
-                    self.schedule(after, Undo::FlapOn(a, b, left - 1));
+                    self.schedule_in(100, 900, Undo::FlapOn(a, b, left - 1));
                 } else {
                     world.tally("flapping");
                 }
@@ -191,18 +176,15 @@ impl Nemesis {
         for region_id in NODES {
             for address in [region_id, WORKER + region_id] {
                 heal_disk(cluster, address);
-                if let Some(clock) = clock_of(cluster, address) {
-                    clock.set_rate(0);
-                    clock.set_wall(0);
-                }
+                cluster.clock(address).set_rate(0);
+                cluster.clock(address).set_wall(0);
             }
         }
         cluster.reap();
         if world.theme == Theme::Wild {
             // A process that has detected clock drift holds no lease for minutes, so restart it as an operator would.
             for region_id in NODES {
-                cluster.crash_node(region_id, Keep::Everything);
-                cluster.crash_worker(region_id, Keep::Everything);
+                cluster.kill_region(region_id);
             }
         }
         for region_id in NODES {
@@ -238,7 +220,7 @@ impl Nemesis {
                 31..49 => self.random_partition(),
                 49..58 => self.degrade_network(),
                 58..70 => self.inject_disk_fault(cluster),
-                70..79 => self.freeze(cluster),
+                70..79 => self.freeze(),
                 79..86 => self.shift_clock(cluster),
                 86..91 => self.transfer_leadership(cluster),
                 91..94 => snapshot(cluster),
@@ -272,11 +254,9 @@ impl Nemesis {
         let quiet = world.theme == Theme::ControlOnly;
         if !quiet && world.random_below(12) == 0 {
             for id in &up {
-                let keep = self.random_keep();
-                cluster.crash_node(*id, keep);
+                cluster.crash_node(*id, self.random_keep());
                 // The nodes restart in random order.
-                let after = world.random_ms(100, 4000);
-                self.schedule(after, Undo::StartNode(*id));
+                self.schedule_in(100, 4000, Undo::Start(*id));
             }
             world.tally("crash_all");
             return;
@@ -293,46 +273,32 @@ impl Nemesis {
         if world.random_below(8) == 0 {
             return self.stop_node(cluster, id).await;
         }
-        // Wait for unsynced writes, because a crash that loses nothing tests little.
-        for _ in 0..200 {
-            let pending = world.state().nodes.get(&id).is_some_and(|n| n.disk.pending() > 0);
-            if pending {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        let keep = self.random_keep();
-        cluster.crash_node(id, keep);
+        wait_for_unsynced_writes(|| world.node(id).is_some_and(|it| it.disk.pending() > 0)).await;
+        cluster.crash_node(id, self.random_keep());
         if world.random_below(6) == 0 {
             let again = world.random_ms(20, 300);
             tokio::time::sleep(world.random_ms(20, 200)).await;
             if cluster.start_node(id).await {
                 tokio::time::sleep(again).await;
-                let keep = self.random_keep();
-                cluster.crash_node(id, keep);
+                cluster.crash_node(id, self.random_keep());
                 world.tally("crash_again");
             }
         }
-        let after = if quiet { world.random_ms(200, 2500) } else { world.random_ms(200, 9000) };
-        self.schedule(after, Undo::StartNode(id));
+        self.schedule_in(200, if quiet { 2500 } else { 9000 }, Undo::Start(id));
     }
 
     /// Stops a node gracefully, as on SIGTERM: it transfers leadership first.
     async fn stop_node(&mut self, cluster: &mut Cluster, id: u64) {
         let world = self.world.clone();
-        let Some(handle) = world.state().nodes.get(&id).cloned() else { return };
+        let Some(handle) = world.node(id) else { return };
         let led = handle.node.leadership().borrow().leading;
         world.trace(format_args!("n{id} is stopped in order"));
-        let stopping = handle.node.clone();
-        let done = tokio::time::timeout(Duration::from_secs(5), async move {
-            stopping.shutdown().await;
-        });
+        let done = tokio::time::timeout(Duration::from_secs(5), handle.node.shutdown());
         if done.await.is_ok() && led {
             world.tally("node_stopped");
         }
         cluster.crash_node(id, Keep::Everything);
-        let after = world.random_ms(100, 3000);
-        self.schedule(after, Undo::StartNode(id));
+        self.schedule_in(100, 3000, Undo::Start(id));
     }
 
     async fn crash_worker(&mut self, cluster: &mut Cluster) {
@@ -343,7 +309,7 @@ impl Nemesis {
         }
         let region_id =
             self.holder().filter(|_| world.random_below(2) == 0).unwrap_or(*world.pick(&up));
-        let Some(worker) = world.state().workers.get(&(WORKER + region_id)).cloned() else {
+        let Some(worker) = world.worker(region_id) else {
             return;
         };
         if world.random_below(4) == 0 {
@@ -352,34 +318,18 @@ impl Nemesis {
             world.tally("worker_stopped");
             cluster.crash_worker(region_id, Keep::Everything);
         } else {
-            for _ in 0..200 {
-                if worker.disk.pending() > 0 {
-                    break;
-                }
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            let keep = self.random_keep();
-            cluster.crash_worker(region_id, keep);
+            wait_for_unsynced_writes(|| worker.disk.pending() > 0).await;
+            cluster.crash_worker(region_id, self.random_keep());
         }
-        let after = if world.random_below(2) == 0 {
-            world.random_ms(50, 1500)
-        } else {
-            world.random_ms(2000, 15_000)
-        };
-        self.schedule(after, Undo::StartWorker(region_id));
+        let (from_ms, to_ms) = *world.pick(&[(50, 1500), (2000, 15_000)]);
+        self.schedule_in(from_ms, to_ms, Undo::Start(WORKER + region_id));
     }
 
     /// Partitions a worker from the other workers but not from the nodes, so that it falls behind and no lease moves.
     fn cut_data(&mut self, region_id: u64) {
-        let world = self.world.clone();
-        world.trace(format_args!("cut data_cut at {region_id}"));
-        let others: Vec<u64> =
-            NODES.into_iter().filter(|n| *n != region_id).map(|n| WORKER + n).collect();
-        let mut state = world.state();
-        state.network.cut_both(&[WORKER + region_id], &others, "data_cut");
-        drop(state);
-        let after = world.random_ms(2000, 18_000);
-        self.schedule(after, Undo::Reconnect("data_cut"));
+        self.world.trace(format_args!("cut data_cut at {region_id}"));
+        self.world.cut_data_path(region_id, "data_cut");
+        self.schedule_in(2000, 18_000, Undo::Reconnect("data_cut"));
     }
 
     /// Makes the holder's region appear lost to all others, while its worker keeps renewing through the other nodes.
@@ -387,18 +337,11 @@ impl Nemesis {
         let world = self.world.clone();
         let region_id = self.holder().unwrap_or(1 + world.random_below(3));
         world.trace(format_args!("cut hidden at {region_id}"));
-        let others = || NODES.into_iter().filter(move |n| *n != region_id);
-        let everyone: Vec<u64> = others()
-            .flat_map(addresses_of)
-            .chain([WORKER + region_id, PERSON + region_id])
-            .collect();
-        let workers: Vec<u64> = others().map(|n| WORKER + n).collect();
-        let mut state = world.state();
-        state.network.cut_both(&[region_id], &everyone, "hidden_region");
-        state.network.cut_both(&[WORKER + region_id], &workers, "hidden_region");
-        drop(state);
-        let after = world.random_ms(8000, 20_000);
-        self.schedule(after, Undo::Reconnect("hidden_region"));
+        let others = other_regions(region_id).into_iter().flat_map(addresses_of);
+        let others: Vec<u64> = others.chain([WORKER + region_id, PERSON + region_id]).collect();
+        world.cut(&[region_id], &others, "hidden_region");
+        world.cut_data_path(region_id, "hidden_region");
+        self.schedule_in(8000, 20_000, Undo::Reconnect("hidden_region"));
     }
 
     /// Partitions the holder from all nodes and workers, so that it writes alone until its deadline, then reconnects it
@@ -410,13 +353,10 @@ impl Nemesis {
         let world = self.world.clone();
         let Some(region_id) = self.holder() else { return };
         world.trace(format_args!("cut left_behind at {region_id}"));
-        let others: Vec<u64> = NODES.into_iter().filter(|n| *n != region_id).collect();
-        let workers: Vec<u64> = others.iter().map(|n| WORKER + n).collect();
-        let mut state = world.state();
-        state.network.cut_both(&[WORKER + region_id], &NODES, "left_behind");
-        state.network.cut_both(&workers[..1], &workers[1..], "left_behind");
-        state.network.cut_both(&[WORKER + region_id], &workers, "left_alone");
-        drop(state);
+        let [first, second] = other_regions(region_id);
+        world.cut(&[WORKER + region_id], &NODES, "left_behind");
+        world.cut(&[WORKER + first], &[WORKER + second], "left_behind");
+        world.cut_data_path(region_id, "left_alone");
         let found = world.random_ms(12_000, 20_000);
         self.schedule(found, Undo::Reconnect("left_alone"));
         let back = found + world.random_ms(3000, 12_000);
@@ -428,10 +368,8 @@ impl Nemesis {
         if cluster.nodes_up().len() < NODES.len() {
             return;
         }
-        let region_id = self
-            .holder()
-            .filter(|_| world.random_below(3) > 0)
-            .unwrap_or(1 + world.random_below(3));
+        let holder = self.holder().filter(|_| world.random_below(3) > 0);
+        let region_id = holder.unwrap_or(1 + world.random_below(3));
         if world.random_below(2) == 0 {
             // Let a possible successor fall behind the third region.
             self.cut_data(1 + (region_id + world.random_below(2)) % 3);
@@ -442,52 +380,41 @@ impl Nemesis {
         world.tally("region_lost");
         cluster.crash_node(region_id, keep);
         cluster.crash_worker(region_id, other);
-        let after = world.random_ms(8000, 25_000);
-        self.schedule(after, Undo::StartNode(region_id));
-        let after = world.random_ms(8000, 25_000);
-        self.schedule(after, Undo::StartWorker(region_id));
+        self.schedule_in(8000, 25_000, Undo::Start(region_id));
+        self.schedule_in(8000, 25_000, Undo::Start(WORKER + region_id));
     }
 
     /// Returns the region whose worker believes that it holds the warm scope.
     fn holder(&self) -> Option<u64> {
-        self.holder_of(&crate::cluster::warm())
+        self.holder_of(&warm())
     }
 
     fn holder_of(&self, scope: &ScopeId) -> Option<u64> {
         let state = self.world.state();
-        let holds = |w: &&crate::worker::WorkerHandle| w.state.holds(scope).is_some();
+        let holds = |w: &&WorkerHandle| w.state.holds(scope).is_some();
         state.workers.values().find(holds).map(|worker| worker.address - WORKER)
     }
 
     fn cut_link(&mut self, only: bool) {
         let world = self.world.clone();
-        let a = if only {
-            1 + (world.state().outcome.seed / 16) % 3
-        } else {
-            1 + world.random_below(3)
-        };
+        let a = 1 + if only { world.seed() / 16 % 3 } else { world.random_below(3) };
         let b = 1 + a % 3;
         let both = world.random_below(3) > 0;
         let label = if both { "link_cut" } else { "one_way_cut" };
         world.trace(format_args!("cut {a}>{b} both={both}"));
         let (from, to) = if world.random_below(2) == 0 { (a, b) } else { (b, a) };
-        let mut state = world.state();
-        state.network.cut(&addresses_of(from), &addresses_of(to), label);
-        if both {
-            state.network.cut(&addresses_of(to), &addresses_of(from), label);
+        match both {
+            true => world.cut_link(from, to, label),
+            false => world.cut_one_way(from, to, label),
         }
-        drop(state);
-        let after = world.random_ms(1000, 15_000);
-        self.schedule(after, Undo::Reconnect(label));
+        self.schedule_in(1000, 15_000, Undo::Reconnect(label));
     }
 
     fn random_partition(&mut self) {
         let world = self.world.clone();
-        let a = self
-            .holder()
-            .filter(|_| world.random_below(2) == 0)
-            .unwrap_or(1 + world.random_below(3));
-        let others: Vec<u64> = NODES.into_iter().filter(|n| *n != a).collect();
+        let holder = self.holder().filter(|_| world.random_below(2) == 0);
+        let a = holder.unwrap_or(1 + world.random_below(3));
+        let others = other_regions(a);
         let far: Vec<u64> = others.iter().flat_map(|region_id| addresses_of(*region_id)).collect();
         let (label, from, to): (_, Vec<u64>, Vec<u64>) = match world.random_below(10) {
             0..4 => return self.cut_link(false),
@@ -496,21 +423,15 @@ impl Nemesis {
             7 => ("node_cut", vec![a], [far, vec![WORKER + a, PERSON + a]].concat()),
             8 => ("control_cut", vec![WORKER + a], NODES.to_vec()),
             _ => {
-                let b = *world.pick(&others);
-                return self
-                    .schedule(Duration::ZERO, Undo::FlapOn(a, b, 3 + world.random_below(4)));
+                let flap = Undo::FlapOn(a, *world.pick(&others), 3 + world.random_below(4));
+                return self.schedule(Duration::ZERO, flap);
             }
         };
         world.trace(format_args!("cut {label} at {a}"));
-        let mut state = world.state();
-        state.network.cut_both(&from, &to, label);
-        drop(state);
-        let after = if world.random_below(3) == 0 {
-            world.random_ms(8000, 25_000)
-        } else {
-            world.random_ms(300, 8000)
-        };
-        self.schedule(after, Undo::Reconnect(label));
+        world.cut(&from, &to, label);
+        let (from_ms, to_ms) =
+            if world.random_below(3) == 0 { (8000, 25_000) } else { (300, 8000) };
+        self.schedule_in(from_ms, to_ms, Undo::Reconnect(label));
     }
 
     fn degrade_network(&mut self) {
@@ -541,8 +462,7 @@ impl Nemesis {
                 ),
             );
         }
-        let after = world.random_ms(1000, 9000);
-        self.schedule(after, Undo::Network);
+        self.schedule_in(1000, 9000, Undo::Network);
     }
 
     fn inject_disk_fault(&mut self, cluster: &mut Cluster) {
@@ -575,7 +495,7 @@ impl Nemesis {
     }
 
     fn fail_disk(&mut self, cluster: &mut Cluster, address: u64, fault: DiskFault) {
-        let Some(disk) = disk_of(cluster, address) else { return };
+        let disk = cluster.disk(address);
         let after = self.world.random_below(6);
         disk.fail_after(after, fault);
         self.world.trace(format_args!("disk of {address} fails: {fault:?} after {after} changes"));
@@ -587,7 +507,7 @@ impl Nemesis {
     }
 
     /// Freezes a process, often for about the duration of a lease.
-    fn freeze(&mut self, _cluster: &mut Cluster) {
+    fn freeze(&mut self) {
         let world = self.world.clone();
         let holder = self.holder().filter(|_| world.random_below(3) > 0);
         let address = match (holder, world.random_below(3)) {
@@ -599,7 +519,7 @@ impl Nemesis {
             1 => world.random_ms(3500, 6500),
             _ => world.random_ms(1000, 12_000),
         };
-        if world.state().frozen.contains_key(&address) || !freeze(&world, address, span) {
+        if world.state().frozen.contains_key(&address) || !world.freeze(address, span) {
             return;
         }
         world.trace(format_args!("{address} stands still for {span:?}"));
@@ -609,7 +529,7 @@ impl Nemesis {
     fn shift_clock(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let address = 1 + world.random_below(3) + WORKER * world.random_below(2);
-        let Some(clock) = clock_of(cluster, address) else { return };
+        let clock = cluster.clock(address);
         let wild = world.theme == Theme::Wild;
         match world.random_below(if wild { 5 } else { 3 }) {
             0 => {
@@ -618,8 +538,7 @@ impl Nemesis {
                 world.trace(format_args!("wall clock of {address} by {by} ms"));
                 world.tally("wall_step");
                 clock.step_wall(by);
-                let after = world.random_ms(500, 8000);
-                self.schedule(after, Undo::WallClock(address));
+                self.schedule_in(500, 8000, Undo::WallClock(address));
             }
             1 | 2 => {
                 let rate = i64::try_from(world.random_below(2 * MAX_DRIFT_PPM)).unwrap_or(0);
@@ -633,8 +552,7 @@ impl Nemesis {
                 world.trace(format_args!("clock of {address} WILD at {rate} ppm"));
                 world.tally("clock_wild");
                 clock.set_rate(rate);
-                let after = world.random_ms(2000, 30_000);
-                self.schedule(after, Undo::ClockRate(address));
+                self.schedule_in(2000, 30_000, Undo::ClockRate(address));
             }
         }
     }
@@ -658,8 +576,7 @@ impl Nemesis {
         let region_id = 1 + self.world.random_below(3);
         self.world.trace(format_args!("region {region_id} hears nothing from the venue"));
         self.world.state().venue.disconnected_regions.insert(region_id);
-        let after = self.world.random_ms(2000, 12_000);
-        self.schedule(after, Undo::ReconnectVenue(region_id));
+        self.schedule_in(2000, 12_000, Undo::ReconnectVenue(region_id));
     }
 
     /// Proposes grants prematurely, as a faulty controller would. The state machine must reject them in `apply`.
@@ -670,11 +587,11 @@ impl Nemesis {
             for _ in 0..40 {
                 tokio::time::sleep(world.random_ms(20, 200)).await;
                 let token = leader.node.with_machine(|machine| {
-                    let scope = machine.scopes().get(&crate::cluster::warm())?;
+                    let scope = machine.scopes().get(&warm())?;
                     scope.reservation.as_ref().map(|reservation| reservation.token)
                 });
                 let Some(token) = token else { continue };
-                let grant = Grant { scope: crate::cluster::warm(), token };
+                let grant = Grant { scope: warm(), token };
                 let command = Command::Grant(grant);
                 let proposal =
                     Proposal { actor: Actor::Controller, via: None, request: None, command };
@@ -695,7 +612,7 @@ impl Nemesis {
             return;
         }
         let region_id = *world.pick(&up);
-        let Some(worker) = world.state().workers.get(&(WORKER + region_id)).cloned() else {
+        let Some(worker) = world.worker(region_id) else {
             return;
         };
         // No process survives a restore of its disk, so no former holder continues a restored log.
@@ -714,62 +631,54 @@ impl Nemesis {
     }
 }
 
+/// Waits up to 200 ms until a disk has unsynced writes, because a crash that loses nothing tests little.
+async fn wait_for_unsynced_writes(has_any: impl Fn() -> bool) {
+    for _ in 0..200 {
+        if has_any() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 /// Writes as a former holder whose clock still shows its lease as valid. The sink accepts such writes until it is
 /// sealed, and they end up in a fork.
-async fn write_after_deadline(worker: &crate::worker::WorkerHandle) {
+async fn write_after_deadline(worker: &WorkerHandle) {
     let view = worker.sink.view();
     let journal = worker.sink.journal();
     let own = journal.iter().rev().find(|range| range.fate == Fate::Visible);
-    let held = worker.state.holds(&crate::cluster::warm()).is_some();
+    let held = worker.state.holds(&warm()).is_some();
     if held || view.last.is_none_or(|last| last.token != view.highest_token) {
         return;
     }
     if let Some(own) = own.filter(|own| own.token == view.highest_token) {
-        let wall = cryptorun_platform::clock::Clock::wall(&*worker.clock);
-        drop(
-            worker
-                .sink
-                .write(own.token, heartbeat_record(own.token, wall), Arc::new(|| true))
-                .await,
-        );
+        drop(write_heartbeat(worker, own.token).await);
     }
 }
 
-fn heartbeat_record(
-    token: Token,
-    wall: WallTime,
-) -> impl FnOnce(Position) -> BatchRecord + Send + 'static {
-    let kind = BatchKind::Heartbeat;
-    move |prev| BatchRecord {
+/// Writes a heartbeat record under `token` without checking the lease, and returns its position.
+async fn write_heartbeat(worker: &WorkerHandle, token: Token) -> Result<Position, SinkError> {
+    let (kind, now) = (BatchKind::Heartbeat, worker.clock.wall());
+    let (opened_at, sealed_at, watermark) = (now, now, now);
+    let record = move |prev| BatchRecord {
+        header: BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: 0 },
         proofs: Vec::new(),
-        header: BatchHeader {
-            token,
-            prev,
-            kind,
-            opened_at: wall,
-            sealed_at: wall,
-            watermark: wall,
-            rows: 0,
-        },
         rows: Vec::new(),
-    }
+    };
+    worker.sink.write(token, record, Arc::new(|| true)).await.map(|entry| entry.position)
 }
 
-async fn check_stale_token_rejected(world: &World, worker: &crate::worker::WorkerHandle) {
+async fn check_stale_token_rejected(world: &World, worker: &WorkerHandle) {
     let highest = worker.sink.view().highest_token;
     if highest.epoch < 2 {
         return;
     }
     let token = Token { epoch: 1 + world.random_below(highest.epoch - 1), ..highest };
-    let wall = cryptorun_platform::clock::Clock::wall(&*worker.clock);
-    match worker.sink.write(token, heartbeat_record(token, wall), Arc::new(|| true)).await {
-        Ok(entry) => {
-            let at = entry.position;
-            world.violation(format!(
-                "fence_holds: {} took {at} under {token} below {highest}",
-                worker.address
-            ));
-        }
+    match write_heartbeat(worker, token).await {
+        Ok(at) => world.violation(format!(
+            "fence_holds: {} took {at} under {token} below {highest}",
+            worker.address
+        )),
         Err(SinkError::Fenced { .. }) => {
             world.tally("old_token_shown");
             world.tally("fenced_write");
@@ -778,57 +687,10 @@ async fn check_stale_token_rejected(world: &World, worker: &crate::worker::Worke
     }
 }
 
-/// Freezes a process for `span`, or until it is thawed. Returns `false` if it is not running.
-pub(crate) fn freeze(world: &World, address: u64, span: Duration) -> bool {
-    let until = world.now() + span;
-    let mut state = world.state();
-    if !state.alive.contains_key(&address) {
-        return false;
-    }
-    state.frozen.insert(address, until);
-    if let Some(node) = state.nodes.get(&address) {
-        node.tasks.freeze();
-    }
-    if let Some(worker) = state.workers.get(&address) {
-        worker.tasks.freeze();
-    }
-    true
-}
-
-pub(crate) fn thaw(world: &World, address: u64) {
-    let mut state = world.state();
-    state.frozen.remove(&address);
-    let held = state.nodes.get(&address).map_or(0, |node| node.tasks.thaw());
-    let held = held + state.workers.get(&address).map_or(0, |worker| worker.tasks.thaw());
-    if held > 0 && address > WORKER {
-        state.outcome.tally.add("worker_frozen", 1);
-    }
-    let now = world.now().as_micros();
-    state.append_trace(now, format_args!("{address} goes on, {held} polls were held up"));
-}
-
-fn disk_of(cluster: &Cluster, address: u64) -> Option<&SimDisk> {
-    if address < WORKER {
-        cluster.nodes.get(&address).map(|host| &host.disk)
-    } else {
-        cluster.workers.get(&(address - WORKER)).map(|host| &host.disk)
-    }
-}
-
 fn heal_disk(cluster: &mut Cluster, address: u64) {
     cluster.faulty_disks.remove(&address);
     cluster.world.emit(&Event::DiskWorks { address });
-    if let Some(disk) = disk_of(cluster, address) {
-        disk.heal();
-    }
-}
-
-fn clock_of(cluster: &Cluster, address: u64) -> Option<Arc<crate::clock::SimClock>> {
-    if address < WORKER {
-        cluster.nodes.get(&address).map(|host| host.clock.clone())
-    } else {
-        cluster.workers.get(&(address - WORKER)).map(|host| host.clock.clone())
-    }
+    cluster.disk(address).heal();
 }
 
 fn snapshot(cluster: &mut Cluster) {
@@ -838,7 +700,7 @@ fn snapshot(cluster: &mut Cluster) {
         return;
     }
     let id = *world.pick(&up);
-    let Some(handle) = world.state().nodes.get(&id).cloned() else { return };
+    let Some(handle) = world.node(id) else { return };
     world.trace(format_args!("n{id} snapshots"));
     let task_world = world.clone();
     spawn(&world, async move {

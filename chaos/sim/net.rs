@@ -10,14 +10,15 @@ use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_platform::identity::{Class, SpiffeId};
-use cryptorun_platform::net::{CallError, Duplex, Peer, Peers};
+use cryptorun_platform::lock;
+use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
 use cryptorun_platform::spawn::Spawn;
 use cryptorun_raft::network::lane;
 use cryptorun_raft::probe;
 use cryptorun_raft::runtime::seeded;
 use cryptorun_worker::replication::protocol;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -68,6 +69,17 @@ pub(crate) fn spawn(
     tokio::spawn(seeded(world.random_u64(), task))
 }
 
+/// Waits up to `max_wait` for a reply. A dropped sender is a lost message, so the wait continues until the timeout.
+pub(crate) async fn await_reply<T>(reply: oneshot::Receiver<T>, max_wait: Duration) -> Option<T> {
+    let reply = async {
+        match reply.await {
+            Ok(reply) => reply,
+            Err(_) => std::future::pending().await,
+        }
+    };
+    tokio::time::timeout(max_wait, reply).await.ok()
+}
+
 impl World {
     /// Waits until the process at this address is not frozen.
     pub async fn wait_until_thawed(&self, address: u64) {
@@ -113,15 +125,16 @@ impl World {
         delivery.delay
     }
 
+    /// Returns whether the link is intact. If not, counts a message that its fault dropped.
     fn arrives(&self, from: u64, to: u64) -> bool {
-        let mut state = self.state();
-        match state.network.cut_by(from, to) {
-            Some(label) => {
-                state.outcome.tally.add(label, 1);
-                false
-            }
-            None => true,
-        }
+        let cut_by = self.state().network.cut_by(from, to);
+        cut_by.inspect(|label| self.tally(label)).is_none()
+    }
+
+    /// Returns the peer call handler and the lifetime id of the running process at `address`.
+    fn service(&self, address: u64) -> Option<(Arc<dyn Service>, u64)> {
+        let state = self.state();
+        state.services.get(&address).cloned().zip(state.alive.get(&address).copied())
     }
 }
 
@@ -130,7 +143,7 @@ impl SimPeers {
         match &self.peer_addresses {
             None => Some(number),
             Some(_) if carries_trades(kind) && self.world.state().venue.are_repairs_blocked => None,
-            Some(ends) => ends.lock().unwrap_or_else(PoisonError::into_inner).get(&number).copied(),
+            Some(ends) => lock(&ends).get(&number).copied(),
         }
     }
 }
@@ -150,15 +163,12 @@ struct InFlightCall {
 }
 
 impl InFlightCall {
-    async fn run(self) -> Option<Result<Bytes, String>> {
+    async fn run(self) -> Option<Result<Bytes, CallError>> {
         let Self { world, from: (me, lifetime_id), to, kind, body } = self;
         if !world.is_alive(me, lifetime_id) || !world.transmit(me, to, false).await {
             return None;
         }
-        let (service, target_life) = {
-            let state = world.state();
-            state.services.get(&to).cloned().zip(state.alive.get(&to).copied())?
-        };
+        let (service, target_life) = world.service(to)?;
         world.trace(format_args!("call {me}>{to} kind {kind} {} bytes", body.len()));
         let answer = service.call(&peer(me), kind, body).await;
         if !world.is_alive(to, target_life) {
@@ -171,7 +181,7 @@ impl InFlightCall {
             durable_at_send::check(&world, to, promise).await;
         }
         let back = world.transmit(to, me, true).await && world.is_alive(me, lifetime_id);
-        back.then(|| answer.map_err(|no| no.0))
+        back.then(|| answer.map_err(|refusal| CallError::Refused(refusal.0)))
     }
 }
 
@@ -207,25 +217,12 @@ impl Peers for SimPeers {
                 drop(response_tx.send(answer));
             }
         });
-        let answer = async {
-            match response_rx.await {
-                Ok(answer) => answer,
-                Err(_) => std::future::pending().await,
-            }
-        };
-        match tokio::time::timeout(ttl, answer).await {
-            Ok(answer) => answer.map_err(CallError::Refused),
-            Err(_) => Err(CallError::TimedOut),
-        }
+        await_reply(response_rx, ttl).await.unwrap_or(Err(CallError::TimedOut))
     }
 
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let Some(to) = self.address_of(to, kind) else { return Err(CallError::Unreachable) };
-        let found = {
-            let state = self.world.state();
-            state.services.get(&to).cloned().zip(state.alive.get(&to).copied())
-        };
-        let Some((service, target_life)) = found else { return Err(CallError::Unreachable) };
+        let (service, target_life) = self.world.service(to).ok_or(CallError::Unreachable)?;
         if !self.world.is_alive(self.address, self.lifetime_id) {
             return Err(CallError::Unreachable);
         }

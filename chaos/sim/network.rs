@@ -80,17 +80,6 @@ impl Network {
         }
     }
 
-    /// Cuts the links between two groups of addresses in both directions.
-    pub fn cut_both(&mut self, these: &[u64], those: &[u64], label: &'static str) {
-        self.cut(these, those, label);
-        self.cut(those, these, label);
-    }
-
-    /// Restores the links that were cut with this label.
-    pub fn reconnect(&mut self, label: &'static str) {
-        self.cut.retain(|_, by| *by != label);
-    }
-
     /// Returns the label of the fault that has cut this link, if any.
     pub fn cut_by(&self, from: u64, to: u64) -> Option<&'static str> {
         self.cut.get(&(from, to)).copied()

@@ -3,27 +3,29 @@
 
 use crate::clock::SimClock;
 use crate::cluster::{NAME, NODES, region, timing};
-use crate::invariants::Event;
+use crate::faults::after_power_cut;
+use crate::invariants::{Event, Violation};
 use crate::log::SimLog;
+use crate::mutants::{self, DiskOwner};
 use crate::net::{SimPeers, spawn};
 use crate::pager::Pager;
 use crate::spawn::{SimSpawn, TaskGroup};
 use crate::stories::Story;
 use crate::world::{Theme, World};
-use cryptorun_control::api::{Api, ApiDeps, PeerAddress};
 use cryptorun_control::history::ReportHistory;
 use cryptorun_control::log::ReplicatedLog;
 use cryptorun_control::peer_rpc::PeerHandler;
+use cryptorun_control::service::{PeerAddress, Service, ServiceDeps};
 use cryptorun_control::watch::LeaseWatch;
 use cryptorun_control::{access_denials, controller, detector, notifier, upkeep};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::Profile;
 use cryptorun_platform::Platform;
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::metrics::Metrics;
-use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::WriterMode;
 use cryptorun_platform::spawn::Spawn;
+use cryptorun_platform::tls::error_chain;
 use cryptorun_raft::probe::{self, AppliedEntry, RaftProbe};
 use cryptorun_raft::{IoMode, Member, MemoryStore, Node, RaftSettings};
 use std::collections::BTreeMap;
@@ -46,7 +48,7 @@ pub(crate) struct NodeHandle {
     pub id: u64,
     pub lifetime_id: u64,
     pub node: Arc<Node>,
-    pub api: Api,
+    pub api: Service,
     pub disk: SimDisk,
     /// The metrics that the node's HTTP server would update.
     pub metrics: Metrics,
@@ -81,14 +83,12 @@ pub(crate) fn settings(id: u64) -> RaftSettings {
 
 /// Returns the number of batches that a node would remember of a peer's log after a power cut.
 pub(crate) fn remembered(id: u64, host: &NodeHost, peer: u64) -> u64 {
-    let disk = host.disk.copy();
-    disk.crash(Keep::Nothing);
     let settings = settings(id);
     let driver = WriterMode::Task {
         spawn: Arc::new(SimSpawn(Arc::default())),
         sync_delay: Arc::new(std::time::Duration::default),
     };
-    let disk = Arc::new(disk.restarted());
+    let disk = Arc::new(after_power_cut(&host.disk));
     probe::remembered_batches(peer, disk, &settings.dir, settings.owner(), driver)
         .unwrap_or_default()
 }
@@ -106,13 +106,10 @@ impl RaftProbe for InvariantProbe {
             return; // A crashed node's tasks keep running, but must have no effect.
         }
         let AppliedEntry { log_id, hash, .. } = seen;
-        self.world.trace(format_args!(
-            "n{} applies {log_id} {} {}",
-            self.node,
-            hash.short(),
-            crate::explain::entry(seen)
-        ));
-        self.world.emit(&Event::Applied { node: self.node, seen });
+        let (node, entry) = (self.node, crate::explain::entry(seen));
+        self.world.trace(format_args!("n{node} applies {log_id} {} {entry}", hash.short()));
+        let is_first = self.world.state().first_apply.is_new(&seen);
+        self.world.emit(&Event::Applied { node, seen, is_first });
     }
 
     fn installed(&self, index: u64, hash: Hash) {
@@ -123,7 +120,11 @@ impl RaftProbe for InvariantProbe {
 }
 
 /// Starts a node from its surviving state, or returns the reason that it cannot start.
-pub(crate) async fn start(world: &Arc<World>, id: u64, host: &mut NodeHost) -> Result<(), String> {
+pub(crate) async fn start(
+    world: &Arc<World>,
+    id: u64,
+    host: &mut NodeHost,
+) -> Result<(), Violation> {
     let lifetime_id = world.next_lifetime_id();
     host.disk = host.disk.restarted();
     host.history = host.history.restarted();
@@ -134,30 +135,18 @@ pub(crate) async fn start(world: &Arc<World>, id: u64, host: &mut NodeHost) -> R
     (settings.snapshot_every, settings.keep_entries) = (120, 40);
     settings.probe = Some(Arc::new(InvariantProbe { world: world.clone(), node: id, lifetime_id }));
     let tasks = Arc::new(TaskGroup::default());
-    let platform = Platform {
-        clock: host.clock.clone(),
-        random: Arc::new(SeededRandom::new(world.random_u64())),
-        spawn: Arc::new(SimSpawn(tasks.clone())),
-        disk: crate::mutants::disk(Arc::new(host.disk.clone()), crate::mutants::DiskOwner::Node),
-    };
+    let disk = mutants::disk(Arc::new(host.disk.clone()), DiskOwner::Node);
+    let platform = world.platform(&host.clock, &tasks, disk);
     world.trace(format_args!("n{id} starts, life {lifetime_id}"));
     world.state().alive.insert(id, lifetime_id);
     let peers =
         Arc::new(SimPeers { address: id, lifetime_id, world: world.clone(), peer_addresses: None });
-    let store = crate::mutants::store(host.store.clone());
-    let node = match Node::start(settings, platform.clone(), peers, store).await {
-        Ok(node) => Arc::new(node),
-        Err(error) => {
-            world.state().alive.remove(&id);
-            let mut text = error.to_string();
-            let mut cause: Option<&dyn std::error::Error> = std::error::Error::source(&error);
-            while let Some(next) = cause {
-                text = format!("{text}: {next}");
-                cause = next.source();
-            }
-            return Err(text);
-        }
-    };
+    let store = mutants::store(host.store.clone());
+    let started = Node::start(settings, platform.clone(), peers, store).await;
+    let node = Arc::new(started.map_err(|error| {
+        world.state().alive.remove(&id);
+        error_chain(&error)
+    })?);
     let log = SimLog::wrap(node.clone(), world.clone(), lifetime_id);
     let metrics = Metrics::new();
     let pager = Pager { world: world.clone(), node: id, lifetime_id };
@@ -191,11 +180,11 @@ fn api(
     platform: &Platform,
     history: &SimDisk,
     metrics: &Metrics,
-) -> Option<Api> {
+) -> Option<Service> {
     let history = ReportHistory::open(Arc::new(history.clone()), 1 << 20).ok()?;
     let id = pager.node;
     let others = NODES.into_iter().filter(|other| *other != id);
-    Some(Api::new(ApiDeps {
+    Some(Service::new(ServiceDeps {
         log: log.clone(),
         platform: platform.clone(),
         region: region(id).into(),

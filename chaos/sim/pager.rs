@@ -5,8 +5,7 @@ use crate::stories::Story;
 use crate::world::{Theme, World};
 use async_trait::async_trait;
 use cryptorun_control::drivers::{DeliveryError, NotificationSender};
-use cryptorun_core::model::notify::OnSilence;
-use cryptorun_core::model::notify::{Driver, EscalationLevel, Notify, Way};
+use cryptorun_core::model::notify::{Driver, EscalationLevel, Notify, OnSilence, Way};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::time::Millis;
@@ -114,7 +113,7 @@ impl NotificationSender for Pager {
 impl Pager {
     /// Records a violation if the node resends a notification that its state machine has recorded as delivered.
     fn check_not_resent(&self, driver: &str, notice: &NoticeSent) {
-        let node = self.world.state().nodes.get(&self.node).cloned();
+        let node = self.world.node(self.node);
         let Some(handle) = node.filter(|handle| handle.lifetime_id == self.lifetime_id) else {
             return;
         };

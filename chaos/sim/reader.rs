@@ -6,6 +6,7 @@
 pub(crate) mod served;
 
 use crate::cluster::cold;
+use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US, PRICE_SCALE, QTY_SCALE};
 use crate::worker::WorkerHandle;
 use crate::world::World;
@@ -65,7 +66,7 @@ impl Reader {
     }
 
     /// Returns the ids in the event log.
-    pub fn event_log(&mut self) -> Result<SourceIds, String> {
+    pub fn event_log(&mut self) -> Result<SourceIds, Violation> {
         loop {
             let read = self.worker.shared.log.read(self.log_position);
             let (events, next) =
@@ -86,7 +87,7 @@ impl Reader {
     }
 
     /// Returns the ids in candles, including candles that are withheld from readers.
-    pub async fn candles(&self) -> Result<SourceIds, String> {
+    pub async fn candles(&self) -> Result<SourceIds, Violation> {
         let (mut counted, candles) = (SourceIds::new(), &self.worker.candles);
         for source in market::sources() {
             let latest = candles.latest(&source, 0..u64::MAX, usize::from(u16::MAX)).await;
@@ -114,7 +115,7 @@ impl Reader {
 
     /// Returns the trades in the intact files of the cold scope's chain, if it has records that no second region
     /// holds. Such versions are stored, but are not published before they are replicated.
-    pub async fn unreplicated_trades(&self) -> Result<SourceIds, String> {
+    pub async fn unreplicated_trades(&self) -> Result<SourceIds, Violation> {
         let mut found = Tables::default();
         let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) =
             self.worker.shared.handles.get(&cold())
@@ -136,7 +137,7 @@ impl Reader {
         Ok(found.trades)
     }
 
-    pub fn tables(&mut self) -> Result<Tables, String> {
+    pub fn tables(&mut self) -> Result<Tables, Violation> {
         let mut found = Tables::default();
         for table in [trades::TABLE, candles::TABLE] {
             let files = live_files(&self.world, &self.worker, table)?;
@@ -144,16 +145,10 @@ impl Reader {
             for (path, file) in files.unwrap_or_default() {
                 let bytes = self.worker.disk.read(&path).ok();
                 let Some(bytes) = bytes.filter(|bytes| Hash::of(bytes) == file.hash) else {
-                    if !self
-                        .world
-                        .state()
-                        .damaged_files
-                        .contains(&(self.worker.address, path.clone()))
-                    {
-                        return Err(format!(
-                            "{} is in the table, but is missing or damaged",
-                            path.display()
-                        ));
+                    let key = (self.worker.address, path.clone());
+                    if !self.world.state().damaged_files.contains(&key) {
+                        let path = path.display();
+                        return Err(format!("{path} is in the table, but is missing or damaged"));
                     }
                     found.damaged.push(path);
                     continue;
@@ -178,7 +173,7 @@ pub(crate) fn live_files(
     world: &World,
     worker: &WorkerHandle,
     table: &str,
-) -> Result<Option<BTreeMap<PathBuf, DataFile>>, String> {
+) -> Result<Option<BTreeMap<PathBuf, DataFile>>, Violation> {
     let root = removed_scopes::folder(&cold()).join(table);
     let (log, mut files) = (root.join("_delta_log"), BTreeMap::new());
     let names = worker.disk.list(&log).unwrap_or_default();
@@ -212,7 +207,7 @@ pub(crate) fn minute(source: &Source, open_us: u64) -> IdSet {
 }
 
 impl Tables {
-    fn add(&mut self, rows: &FileRows) -> Result<(), String> {
+    fn add(&mut self, rows: &FileRows) -> Result<(), Violation> {
         match rows {
             FileRows::Trades(rows) => {
                 for (source, id) in rows {
@@ -265,7 +260,7 @@ impl CandleAggregates {
     }
 }
 
-fn verified_trades(file: Bytes, hash: Hash) -> Result<FileRows, String> {
+fn verified_trades(file: Bytes, hash: Hash) -> Result<FileRows, Violation> {
     let verify = |row: trades::TableTrade| {
         let issued = market::trade(&source_of(&row.symbol), row.id);
         let is_same = row.at_us == issued.at_us
@@ -281,7 +276,7 @@ fn verified_trades(file: Bytes, hash: Hash) -> Result<FileRows, String> {
     rows.into_iter().map(verify).collect::<Result<_, _>>().map(FileRows::Trades)
 }
 
-fn verified_candles(world: &World, file: Bytes) -> Result<FileRows, String> {
+fn verified_candles(world: &World, file: Bytes) -> Result<FileRows, Violation> {
     let mut rows = Vec::new();
     candles::scan(vec![file], |row| rows.push(row)).map_err(|error| error.to_string())?;
     for row in rows.iter().filter(|row| row.complete) {

@@ -35,10 +35,8 @@ pub(crate) async fn watch_leases(world: Arc<World>, worker: SimSession, scope: S
             Some(lease) => {
                 held = true;
                 let until = worker.clock.true_time(lease.deadline);
-                world.emit_in_scope(
-                    &scope,
-                    &Event::Holds { worker: worker.address, token: lease.token, until },
-                );
+                let event = Event::Holds { worker: worker.address, token: lease.token, until };
+                world.emit_in_scope(&scope, &event);
             }
             None if held => {
                 held = false;
@@ -65,7 +63,7 @@ pub(crate) async fn push_directives(world: Arc<World>, worker: SimSession) {
         turn += 1;
         let Some(session) = worker.client.session() else { continue };
         let node = SimControl::node_for_endpoint(worker.address, if turn % 4 == 0 { 1 } else { 0 });
-        let Some(handle) = world.state().nodes.get(&node).cloned() else { continue };
+        let Some(handle) = world.node(node) else { continue };
         let Some(caller) = caller(worker.address, &name(worker.address)) else { return };
         if !world.transmit(worker.address, node, false).await {
             continue;

@@ -1,11 +1,14 @@
 //! Groups the tasks of a simulated process, so that they can be frozen or killed together.
 
-use cryptorun_platform::spawn::{Spawn, Task};
+use cryptorun_platform::lock;
+use cryptorun_platform::segments::WriterMode;
+use cryptorun_platform::spawn::{Spawn, Task, TokioSpawn};
 use futures_util::future::BoxFuture;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -100,8 +103,10 @@ impl Future for FreezableTask {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// Returns a log writer mode that runs as a task, and whose syncs take a millisecond.
+pub(crate) fn task_writer() -> WriterMode {
+    let sync_delay = Arc::new(|| Duration::from_millis(1));
+    WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay }
 }
 
 #[cfg(test)]

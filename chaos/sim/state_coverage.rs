@@ -1,8 +1,7 @@
 //! Counts the rare states that a run reaches, by observing log entries and sinks. Never reports a violation.
 
 use crate::cluster::warm;
-use crate::invariants::{Event, FirstApply, Invariant, entry_of};
-use crate::tally::Tally;
+use crate::invariants::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Done, Entry};
 use cryptorun_core::model::plan::Step;
@@ -10,18 +9,14 @@ use cryptorun_core::model::promotion::{Outcome, Promotion, PromotionId, State};
 use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::report::Fork;
-use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::scope::{Lease, Withheld};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::region::Link;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct RareStates {
-    first_apply: FirstApply,
     seen: Vec<&'static str>,
     lease: Option<Lease>,
     lease_expired: bool,
@@ -38,18 +33,9 @@ pub struct RareStates {
 }
 
 impl Invariant for RareStates {
-    fn name(&self) -> &'static str {
-        "rare_states"
-    }
-
-    fn scope(&self) -> Option<&ScopeId> {
-        static WARM: LazyLock<ScopeId> = LazyLock::new(warm);
-        Some(&WARM)
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
-            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
+            Event::Applied { seen, is_first: true, .. } => {
                 let id = seen.log_id.leader_id;
                 self.observe_leader((id.term, id.node_id));
                 if let Some(entry) = entry_of(seen) {
@@ -69,13 +55,8 @@ impl Invariant for RareStates {
             }
             _ => {}
         }
+        self.seen.drain(..).for_each(|state| context.tally.add(state, 1));
         Ok(())
-    }
-
-    fn flush_tally(&mut self, tally: &mut Tally) {
-        for what in self.seen.drain(..) {
-            tally.add(what, 1);
-        }
     }
 }
 

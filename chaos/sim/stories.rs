@@ -23,18 +23,20 @@ pub use table::StorySummary;
 
 use crate::api_client;
 use crate::cluster::{Cluster, region, warm};
-use crate::directed::{holder, randomize_leader, wait_until_stable};
-use crate::network::{PERSON, WORKER};
+use crate::directed::{UnknownName, find_by_name, holder, randomize_leader, wait_until_stable};
+use crate::network::PERSON;
 use crate::worker::WorkerHandle;
-use crate::workload::{self, CallOutcome, call_with_retries};
+use crate::workload::{self, CallOutcome, UserCall};
 use crate::world::World;
-use cryptorun_control::api::Api;
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::ApiError;
+use cryptorun_control::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::notify::Event as NoticeEvent;
-use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, State};
+use cryptorun_core::model::promotion::{
+    Kind, Outcome as PromotionOutcome, Promotion, PromotionId, State,
+};
 use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::region::RegionName;
@@ -111,12 +113,10 @@ impl fmt::Display for Story {
 }
 
 impl FromStr for Story {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|story| story.as_str() == text);
-        found.ok_or_else(|| {
-            format!("no story '{text}'; known: {}", Self::ALL.map(Self::as_str).join(", "))
-        })
+    type Err = UnknownName;
+    fn from_str(text: &str) -> Result<Self, UnknownName> {
+        let hint = format!("; known: {}", Self::ALL.map(Self::as_str).join(", "));
+        find_by_name("story", text, Self::ALL, &hint)
     }
 }
 
@@ -168,8 +168,7 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, story: Story)
         return;
     }
     randomize_leader(world, cluster).await;
-    let initial_assignment =
-        cluster.leader().and_then(|leader| leader.node.with_machine(ScopeAssignment::of));
+    let initial_assignment = cluster.query_leader(ScopeAssignment::of).flatten();
     let Some((holder, initial_assignment)) = holder(cluster).zip(initial_assignment) else {
         return world.violation(format!("{story}: the scope has no holder before the first fault"));
     };
@@ -206,7 +205,7 @@ impl Run<'_> {
 
     /// Queries the leader's state machine. Returns `None` while there is no leader.
     fn query_leader<T>(&self, what: impl FnOnce(&Machine) -> T) -> Option<T> {
-        self.cluster.leader().map(|leader| leader.node.with_machine(what))
+        self.cluster.query_leader(what)
     }
 
     fn promotions(&self) -> Vec<Promotion> {
@@ -215,7 +214,18 @@ impl Run<'_> {
     }
 
     fn worker(&self, region_id: u64) -> Option<WorkerHandle> {
-        self.world.state().workers.get(&(WORKER + region_id)).cloned()
+        self.world.worker(region_id)
+    }
+
+    /// Waits up to `max` for a promotion to end, and records a violation unless it ends as done.
+    async fn check_ends_done(&self, id: PromotionId, max: Duration) {
+        let over = |machine: &Machine| machine.promotions().get(&id).is_some_and(|p| !p.is_open());
+        if self.wait_until("it ended", max, over).await {
+            let end = self.promotions().into_iter().find(|p| p.id == id).map(|p| p.state);
+            if end != Some(State::Ended(PromotionOutcome::Done)) {
+                self.fail(format_args!("{id} ended as {end:?}"));
+            }
+        }
     }
 
     /// Waits until `condition` holds on the leader. Records a violation and returns `false` if that takes longer than
@@ -330,21 +340,21 @@ impl Run<'_> {
         let Some(caller) = api_client::caller(me, user) else { return };
         let request = workload::request_for(Some(kind), region(to));
         let key = format!("story-{}", self.world.random_u64());
-        workload::request_promotion(self.world, me, &caller, key, request).await;
+        workload::request_promotion(UserCall::new(self.world, me, &caller, key), request).await;
     }
 
     /// Requests a rule change as `user`, and approves it as ben. Records a violation and returns `None` if either call
     /// fails.
     async fn change_rule<A, F>(&self, region_id: u64, user: &str, what: A) -> Option<RuleId>
     where
-        A: Fn(Api, Caller, String) -> F + Clone + Send + 'static,
+        A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
         F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
     {
         let Outcome::Rule { id, .. } = self.call_as(region_id, user, what).await?.outcome else {
             self.fail("what was asked for is no rule change");
             return None;
         };
-        let agree = move |api: Api, ben: Caller, key: String| async move {
+        let agree = move |api: Service, ben: Caller, key: String| async move {
             api.approve_rule(&ben, Some(&key), id, ReasonRequest { reason: None }).await
         };
         self.call_as(region_id, "ben", agree).await.map(|_| id)
@@ -354,21 +364,23 @@ impl Run<'_> {
     /// outcome is unknown.
     async fn call_as<A, F>(&self, region_id: u64, user: &str, what: A) -> Option<Accepted>
     where
-        A: Fn(Api, Caller, String) -> F + Clone + Send + 'static,
+        A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
         F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
     {
         let (address, key) = (PERSON + region_id, format!("story-{}", self.world.random_u64()));
         let caller = api_client::caller(address, user)?;
-        let response = call_with_retries(self.world, address, 6, move |api| {
-            what(api, caller.clone(), key.clone())
-        });
-        match response.await {
+        match UserCall::new(self.world, address, &caller, key).send(6, what).await {
             CallOutcome::Done(accepted) => return Some(accepted),
             CallOutcome::Rejected(error) => self.fail(format_args!("{user} is refused: {error}")),
             CallOutcome::Unknown => self.fail(format_args!("{user} gets no answer")),
         }
         None
     }
+}
+
+/// Returns whether the warm scope is held and no promotion is open.
+fn is_held_and_idle(machine: &Machine) -> bool {
+    machine.live_lease(&warm()).is_some() && machine.promotions().values().all(|p| !p.is_open())
 }
 
 /// Returns the failovers and emergencies that are waiting for approval, newest first.

@@ -7,11 +7,12 @@ use crate::market::{self, PRICE_SCALE, QTY_SCALE};
 use crate::world::World;
 use async_trait::async_trait;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::dial::UrlError;
 use cryptorun_worker::ingest::book::Book;
 use cryptorun_worker::ingest::feed::{
     ConnectionPhase, FeedEvent, FeedReport, SymbolReport, SymbolState, Via,
 };
-use cryptorun_worker::ingest::history::{ListedTrades, TradeHistory};
+use cryptorun_worker::ingest::history::{HistoryError, ListedTrades, TradeHistory};
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::intake::{FetchKind, IntakeAction};
 use cryptorun_worker::ingest::model::{IdRange, Instrument, PairStatus, Source, Symbol, Trade};
@@ -49,7 +50,7 @@ impl Venues for SimVenue {
         settings: &VenueSettings,
         resume: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
-    ) -> Result<OpenedVenue, String> {
+    ) -> Result<OpenedVenue, UrlError> {
         let stream = |symbol: &Symbol| {
             let source = Source { venue: settings.venue, symbol: symbol.clone() };
             let (book, resume) = (Book::new(1), resume.get(symbol));
@@ -81,7 +82,12 @@ impl Venues for SimVenue {
 
 #[async_trait]
 impl TradeHistory for SimVenue {
-    async fn trades(&self, source: &Source, from: u64, to: u64) -> Result<Vec<Trade>, String> {
+    async fn trades(
+        &self,
+        source: &Source,
+        from: u64,
+        to: u64,
+    ) -> Result<Vec<Trade>, HistoryError> {
         sleep(HISTORY_DELAY).await;
         let to = to.min(market::now_us(&self.world) + 1);
         let ids = self.listed(source)?.within(&market::ids_within(source, from..to));
@@ -93,7 +99,7 @@ impl TradeHistory for SimVenue {
         source: &Source,
         ids: IdRange,
         times_us: RangeInclusive<u64>,
-    ) -> Result<ListedTrades, String> {
+    ) -> Result<ListedTrades, HistoryError> {
         sleep(HISTORY_DELAY).await;
         let listed = self.listed_for_repair(source)?;
         let mut trades = market::trades(source, &listed.within(&IdSet::span(ids.first, ids.last)));
@@ -105,22 +111,22 @@ impl TradeHistory for SimVenue {
 }
 
 impl SimVenue {
-    fn listed(&self, source: &Source) -> Result<IdSet, String> {
+    fn listed(&self, source: &Source) -> Result<IdSet, HistoryError> {
         let now_us = market::now_us(&self.world);
         let mut state = self.world.state();
         if state.venue.is_history_down {
             state.outcome.tally.add("history_down", 1);
-            return Err("the venue's history is down".to_owned());
+            return Err(HistoryError::Unavailable("the venue's history is down"));
         }
         if state.venue.disconnected_regions.contains(&self.region_id) {
-            return Err("the venue is unreachable".to_owned());
+            return Err(HistoryError::Unavailable("the venue is unreachable"));
         }
         Ok(state.venue.listed(source, now_us))
     }
 
-    fn listed_for_repair(&self, source: &Source) -> Result<IdSet, String> {
+    fn listed_for_repair(&self, source: &Source) -> Result<IdSet, HistoryError> {
         if self.world.state().venue.are_repairs_blocked {
-            return Err("the venue does not list trades by id".to_owned());
+            return Err(HistoryError::Unavailable("the venue does not list trades by id"));
         }
         self.listed(source)
     }

@@ -3,14 +3,15 @@
 use crate::api_client::SimControl;
 use crate::clock::SimClock;
 use crate::cluster::{NAME, REGIONS, region, warm};
-use crate::invariants::{Event, data_complete};
+use crate::invariants::{Event, Violation, data_complete};
 use crate::market;
+use crate::mutants::{self, DiskOwner};
 use crate::net::{SimPeers, spawn};
 use crate::network::{APPLICATION, WORKER, region_id_of};
 use crate::node::CollectorGuard;
 use crate::reader::{Reader, SourceIds};
 use crate::session::{SimSession, push_directives, watch_leases};
-use crate::spawn::{SimSpawn, TaskGroup};
+use crate::spawn::TaskGroup;
 use crate::venue::SimVenue;
 use crate::world::World;
 use cryptorun_client::session::client::SessionClient;
@@ -18,14 +19,14 @@ use cryptorun_client::session::control::Caller;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Fate;
-use cryptorun_platform::Platform;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::framed::PeerTarget;
 use cryptorun_platform::metrics::Metrics;
-use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::tls::error_chain;
+use cryptorun_platform::{Platform, lock};
 use cryptorun_worker::app::assembly::{Environment, RunningWorker, Worker};
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker_text};
 use cryptorun_worker::ingest::model::Source;
@@ -37,7 +38,7 @@ use cryptorun_worker::tiers::store::StoreOptions;
 use cryptorun_worker::tiers::warm::candles::CandleStoreHandle;
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -100,17 +101,17 @@ fn owner(address: u64) -> Owner {
 }
 
 /// Starts a worker from its surviving state, or returns the reason that it cannot start.
-pub(crate) fn start(world: &Arc<World>, place: u64, host: &mut WorkerHost) -> Result<(), String> {
+pub(crate) fn start(
+    world: &Arc<World>,
+    place: u64,
+    host: &mut WorkerHost,
+) -> Result<(), Violation> {
     let (address, lifetime_id) = (WORKER + place, world.next_lifetime_id());
     host.disk = host.disk.restarted();
     host.disk.set_clock(host.clock.clone());
     let tasks = Arc::new(TaskGroup::default());
-    let platform = Platform {
-        clock: host.clock.clone(),
-        random: Arc::new(SeededRandom::new(world.random_u64())),
-        spawn: Arc::new(SimSpawn(tasks.clone())),
-        disk: crate::mutants::disk(Arc::new(host.disk.clone()), crate::mutants::DiskOwner::Worker),
-    };
+    let disk = mutants::disk(Arc::new(host.disk.clone()), DiskOwner::Worker);
+    let platform = world.platform(&host.clock, &tasks, disk);
     world.trace(format_args!("w{place} starts, life {lifetime_id}"));
     let environment = environment(world, &platform, (address, lifetime_id), host.disks_lost);
     let opened = Worker::open(&settings(world, place, host)?, &platform, environment);
@@ -156,15 +157,14 @@ pub(crate) fn start(world: &Arc<World>, place: u64, host: &mut WorkerHost) -> Re
         spawn(world, watch_leases(world.clone(), session.clone(), id.clone()));
     }
     if !world.theme.is_directed() {
-        platform
-            .spawn
-            .spawn("reader", Box::pin(data_complete::watch(world.clone(), handle.clone())));
+        let reader = data_complete::watch(world.clone(), handle.clone());
+        platform.spawn.spawn("reader", Box::pin(reader));
     }
     spawn(world, push_directives(world.clone(), session));
     Ok(())
 }
 
-fn settings(world: &World, place: u64, host: &WorkerHost) -> Result<WorkerSettings, String> {
+fn settings(world: &World, place: u64, host: &WorkerHost) -> Result<WorkerSettings, Violation> {
     let scope = |id: &ScopeId| {
         let mut sources = market::sources();
         sources.retain(|source| !host.omitted.contains(&(id.clone(), source.clone())));
@@ -199,7 +199,7 @@ fn environment(
     let locate = move |number: u64, target: Option<PeerTarget>| {
         let region = target.and_then(|target| target.region);
         let found = (1..).zip(REGIONS).find(|(_, name)| region.as_deref() == Some(name));
-        let mut ends = ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = lock(&ends);
         match found {
             Some((place, _)) => ends.insert(number, WORKER + place),
             None => ends.remove(&number),
@@ -233,7 +233,7 @@ fn check_acknowledged_kept(
     world: &Arc<World>,
     worker: &WorkerHandle,
     acknowledged: &SourceIds,
-) -> Result<(), String> {
+) -> Result<(), Violation> {
     let logged = Reader::new(world.clone(), worker.clone()).event_log()?;
     for (source, ids) in acknowledged {
         let gone = logged.get(source).map_or_else(|| ids.clone(), |logged| ids.without(logged));
@@ -256,13 +256,13 @@ impl WorkerHandle {
 
     /// Returns why the process would exit, if it would.
     pub fn failure(&self) -> Option<String> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = lock(&self.running);
         running.as_mut()?.failure().now_or_never().map(|error| error.to_string())
     }
 
     /// Stops the worker gracefully: its scopes stop first, then its session ends.
     pub async fn stop(&self) {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let running = lock(&self.running).take();
         if let Some(running) = running {
             let _ = tokio::time::timeout(Duration::from_secs(10), running.stop()).await;
         }
@@ -279,10 +279,8 @@ async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
         if !world.is_alive(worker.address, worker.lifetime_id) {
             return;
         }
-        world.emit_in_scope(
-            scope,
-            &Event::Sink { worker: worker.address, lifetime_id: worker.lifetime_id, view: &view },
-        );
+        let (address, lifetime_id) = (worker.address, worker.lifetime_id);
+        world.emit_in_scope(scope, &Event::Sink { worker: address, lifetime_id, view: &view });
         if view.rejected_writes > fenced {
             fenced = view.rejected_writes;
             world.tally("late_write");
@@ -293,11 +291,8 @@ async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
         {
             seen = now;
             if view.end.seq == seq {
-                let at = view.end;
-                world.trace(format_args!(
-                    "w{} wrote {at} of {scope} under {token}",
-                    region_id_of(worker.address)
-                ));
+                let (at, region_id) = (view.end, region_id_of(address));
+                world.trace(format_args!("w{region_id} wrote {at} of {scope} under {token}"));
                 world.tally("visible_writes");
                 world.emit_in_scope(scope, &Event::Visible { worker: worker.address, token, at });
             }
@@ -309,7 +304,7 @@ async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
 }
 
 /// Returns the token and sequence number of the sink's newest own write that became visible.
-fn last_visible_write(sink: &Sink) -> Option<(cryptorun_core::types::token::Token, u64)> {
+fn last_visible_write(sink: &Sink) -> Option<(Token, u64)> {
     let journal = sink.journal();
     let newest = journal.iter().rev().find(|range| range.fate == Fate::Visible)?;
     Some((newest.token, newest.to_seq))

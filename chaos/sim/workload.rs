@@ -9,9 +9,10 @@ use crate::invariants::Event;
 use crate::net::spawn;
 use crate::network::{PERSON, region_id_of};
 use crate::world::{Theme, World};
-use cryptorun_control::api::{Api, ReadQuery};
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::ApiError;
+use cryptorun_control::service::{ReadQuery, Service};
+use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, State};
 use cryptorun_core::model::reconcile::digest;
@@ -50,7 +51,7 @@ pub(crate) enum CallOutcome<T> {
 }
 
 /// Calls the API up to `tries` times on varying nodes, until the call has a definite outcome.
-pub(crate) async fn call_with_retries<T, A, F>(
+async fn call_with_retries<T, A, F>(
     world: &Arc<World>,
     from: u64,
     tries: u32,
@@ -58,7 +59,7 @@ pub(crate) async fn call_with_retries<T, A, F>(
 ) -> CallOutcome<T>
 where
     T: Send + 'static,
-    A: Fn(Api) -> F + Clone + Send + 'static,
+    A: FnOnce(Service) -> F + Clone + Send + 'static,
     F: Future<Output = Result<T, ApiError>> + Send + 'static,
 {
     let mut target = region_id_of(from);
@@ -99,6 +100,30 @@ where
     CallOutcome::Rejected(last)
 }
 
+/// A user who calls the API from `address`, with one idempotency key for all attempts.
+pub(crate) struct UserCall<'a> {
+    world: &'a Arc<World>,
+    address: u64,
+    caller: Caller,
+    key: String,
+}
+
+impl<'a> UserCall<'a> {
+    pub fn new(world: &'a Arc<World>, address: u64, caller: &Caller, key: String) -> Self {
+        Self { world, address, caller: caller.clone(), key }
+    }
+
+    /// Runs `call` up to `tries` times on varying nodes, until it has a definite outcome.
+    pub async fn send<A, F>(self, tries: u32, call: A) -> CallOutcome<Accepted>
+    where
+        A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
+        F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
+    {
+        let Self { world, address, caller, key } = self;
+        call_with_retries(world, address, tries, move |api| call(api, caller, key)).await
+    }
+}
+
 /// Writes and reads the three registers at random until the run stops.
 async fn run_register_client(world: Arc<World>, address: u64) {
     let name = APPROVERS[usize::try_from(region_id_of(address) - 1).unwrap_or(0) % 3];
@@ -112,7 +137,8 @@ async fn run_register_client(world: Arc<World>, address: u64) {
         world.tally("api_operations");
         let (kind, index) = if world.random_below(2) == 0 {
             let value = format!("v{address}-{count}");
-            match write(&world, address, &caller, register, &value, count).await {
+            let call = UserCall::new(&world, address, &caller, format!("w-{address}-{count}"));
+            match write(call, register, &value).await {
                 CallOutcome::Done(done) => (OperationKind::Write { value }, Some(done.index)),
                 CallOutcome::Unknown => {
                     let kind = OperationKind::Write { value };
@@ -139,27 +165,15 @@ async fn run_register_client(world: Arc<World>, address: u64) {
     }
 }
 
-async fn write(
-    world: &Arc<World>,
-    address: u64,
-    caller: &Caller,
-    register: usize,
-    value: &str,
-    count: u64,
-) -> CallOutcome<Accepted> {
+async fn write(call: UserCall<'_>, register: usize, value: &str) -> CallOutcome<Accepted> {
     let request = PauseRequest {
         tier: Tier::Warm,
         group: REGISTERS[register].to_owned(),
         reason: value.to_owned(),
         for_ms: REGISTER_PAUSE_MS,
     };
-    let (caller, key) = (caller.clone(), format!("w-{address}-{count}"));
-    let tries = 1 + u32::try_from(world.random_below(3)).unwrap_or(0);
-    call_with_retries(world, address, tries, move |api| {
-        let (caller, key, request) = (caller.clone(), key.clone(), request.clone());
-        async move { api.pause(&caller, Some(&key), request).await }
-    })
-    .await
+    let tries = 1 + u32::try_from(call.world.random_below(3)).unwrap_or(0);
+    call.send(tries, async move |api, user, key| api.pause(&user, Some(&key), request).await).await
 }
 
 async fn read(
@@ -193,23 +207,17 @@ async fn random_operator_action(world: &Arc<World>, address: u64, count: u64) {
     let Some(caller) = api_client::caller(address, user) else { return };
     let open = find_open_promotion(world, address, &caller).await;
     world.tally("api_operations");
-    let key = format!("o-{address}-{count}");
+    let call = UserCall::new(world, address, &caller, format!("o-{address}-{count}"));
     match (world.random_below(16), open) {
         (0..10, Some(id)) => approve(world, address, id, "a").await,
         (10, Some(id)) => {
-            let word = ReasonRequest { reason: Some("not now".to_owned()) };
-            call_with_retries(world, address, 4, move |api| {
-                let (caller, key, word) = (caller.clone(), key.clone(), word.clone());
-                async move { api.deny(&caller, Some(&key), id, word).await }
-            })
-            .await;
+            let deny = async move |api: Service, user, key: String| {
+                api.deny(&user, Some(&key), id, reason("not now")).await
+            };
+            call.send(4, deny).await;
         }
         (11, Some(id)) => {
-            call_with_retries(world, address, 4, move |api| {
-                let (caller, key) = (caller.clone(), key.clone());
-                async move { api.cancel(&caller, Some(&key), id).await }
-            })
-            .await;
+            call.send(4, async move |api, user, key| api.cancel(&user, Some(&key), id).await).await;
         }
         (12, _) => {
             let request = PauseRequest {
@@ -218,30 +226,29 @@ async fn random_operator_action(world: &Arc<World>, address: u64, count: u64) {
                 reason: "a look".to_owned(),
                 for_ms: 500 + world.random_below(4000),
             };
-            call_with_retries(world, address, 3, move |api| {
-                let (caller, key, request) = (caller.clone(), key.clone(), request.clone());
-                async move { api.pause(&caller, Some(&key), request).await }
-            })
-            .await;
+            call.send(3, async move |api, user, key| api.pause(&user, Some(&key), request).await)
+                .await;
         }
         (13, _) => unpause(world, address, &caller).await,
         (14, Some(id)) => {
-            let word = ReasonRequest { reason: Some("nobody answers".to_owned()) };
-            call_with_retries(world, address, 2, move |api| {
-                let (caller, key, word) = (caller.clone(), key.clone(), word.clone());
-                async move { api.break_glass(&caller, Some(&key), id, word).await }
-            })
-            .await;
+            let break_glass = async move |api: Service, user, key: String| {
+                api.break_glass(&user, Some(&key), id, reason("nobody answers")).await
+            };
+            call.send(2, break_glass).await;
         }
-        (15, _) => reconcile(world, address, caller, key).await,
-        _ => request(world, address, caller, key).await,
+        (15, _) => reconcile(call).await,
+        _ => request(call).await,
     }
 }
 
+fn reason(text: &str) -> ReasonRequest {
+    ReasonRequest { reason: Some(text.to_owned()) }
+}
+
 /// Requests a merge of all forks of the warm scope that the first running node knows of.
-async fn reconcile(world: &Arc<World>, address: u64, caller: Caller, key: String) {
+async fn reconcile(call: UserCall<'_>) {
     let forks = {
-        let state = world.state();
+        let state = call.world.state();
         let Some(handle) = state.nodes.values().next() else { return };
         handle.node.with_machine(|m| m.scopes().get(&warm()).map(|scope| m.forks(scope)))
     };
@@ -252,14 +259,11 @@ async fn reconcile(world: &Arc<World>, address: u64, caller: Caller, key: String
         forks: digest(&forks),
         reason: "looked at them".to_owned(),
     };
-    call_with_retries(world, address, 3, move |api| {
-        let (caller, key, request) = (caller.clone(), key.clone(), request.clone());
-        async move { api.reconcile(&caller, Some(&key), request).await }
-    })
-    .await;
+    call.send(3, async move |api, user, key| api.reconcile(&user, Some(&key), request).await).await;
 }
 
-async fn request(world: &Arc<World>, address: u64, caller: Caller, key: String) {
+async fn request(call: UserCall<'_>) {
+    let (world, address) = (call.world, call.address);
     let kind = match world.random_below(8) {
         0..3 => Some(Kind::Switchover),
         3 => Some(Kind::Failover),
@@ -269,8 +273,7 @@ async fn request(world: &Arc<World>, address: u64, caller: Caller, key: String) 
     let to: &&str = world.pick(&REGIONS);
     let tier = *world.pick(&[Tier::Warm, Tier::Warm, Tier::Warm, Tier::Cold, Tier::App]);
     let request = PromotionRequest { tier, ..request_for(kind, to) };
-    if let Some(Outcome::Promotion { id, people_missing }) =
-        request_promotion(world, address, &caller, key, request).await
+    if let Some(Outcome::Promotion { id, people_missing }) = request_promotion(call, request).await
         && people_missing > 0
         && world.random_below(4) > 0
     {
@@ -296,16 +299,12 @@ pub(crate) fn request_for(kind: Option<Kind>, to: &str) -> PromotionRequest {
 
 /// Requests a promotion. Returns the outcome if the request was accepted.
 pub(crate) async fn request_promotion(
-    world: &Arc<World>,
-    address: u64,
-    caller: &Caller,
-    key: String,
+    call: UserCall<'_>,
     request: PromotionRequest,
 ) -> Option<Outcome> {
-    let caller = caller.clone();
-    let response = call_with_retries(world, address, 3, move |api| {
-        let (caller, key, request) = (caller.clone(), key.clone(), request.clone());
-        async move { api.request_promotion(&caller, Some(&key), &request).await }
+    let world = call.world;
+    let response = call.send(3, async move |api, user, key| {
+        api.request_promotion(&user, Some(&key), &request).await
     });
     let CallOutcome::Done(Accepted { outcome, .. }) = response.await else { return None };
     world.trace(format_args!("asked for: {outcome:?}"));
@@ -313,25 +312,23 @@ pub(crate) async fn request_promotion(
 }
 
 /// Approves a promotion as a random approver.
-pub(crate) async fn approve(world: &Arc<World>, address: u64, id: PromotionId, word: &str) {
+pub(crate) async fn approve(world: &Arc<World>, address: u64, id: PromotionId, key_prefix: &str) {
     let user = *world.pick(&APPROVERS);
-    approve_as(world, address, id, user, word).await;
+    approve_as(world, address, id, user, key_prefix).await;
 }
 
-/// Approves a promotion as `user`. `word` prefixes the idempotency key, so repeating it returns the first response.
+/// Approves a promotion as `user`. Repeating `key_prefix` repeats the idempotency key, and returns the first response.
 pub(crate) async fn approve_as(
     world: &Arc<World>,
     address: u64,
     id: PromotionId,
     user: &str,
-    word: &str,
+    key_prefix: &str,
 ) {
     let Some(caller) = api_client::caller(address, user) else { return };
-    let key = format!("{word}-{id}-{user}");
-    let response = call_with_retries(world, address, 4, move |api| {
-        let (caller, key) = (caller.clone(), key.clone());
-        let word = ReasonRequest { reason: Some("agreed".to_owned()) };
-        async move { api.approve(&caller, Some(&key), id, word).await }
+    let call = UserCall::new(world, address, &caller, format!("{key_prefix}-{id}-{user}"));
+    let response = call.send(4, async move |api, user, key| {
+        api.approve(&user, Some(&key), id, reason("agreed")).await
     });
     if let CallOutcome::Rejected(error) = response.await {
         world.trace(format_args!("{user} could not approve {id}: {error}"));
@@ -340,11 +337,9 @@ pub(crate) async fn approve_as(
 
 async fn unpause(world: &Arc<World>, address: u64, caller: &Caller) {
     let caller = caller.clone();
-    call_with_retries(world, address, 3, move |api| {
-        let caller = caller.clone();
-        async move { api.unpause(&caller, None, (Tier::Warm, "global")).await }
-    })
-    .await;
+    let unpause =
+        async move |api: Service| api.unpause(&caller, None, (Tier::Warm, "global")).await;
+    call_with_retries(world, address, 3, unpause).await;
 }
 
 async fn find_open_promotion(
@@ -377,15 +372,10 @@ pub(crate) async fn resolve_open_requests(world: &Arc<World>) {
     let mut quiet = 0;
     for round in 0..60 {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let paused = {
-            let state = world.state();
-            let first = state.nodes.values().next();
-            first.is_some_and(|handle| {
-                handle.node.with_machine(|m| {
-                    m.scopes().get(&warm()).is_some_and(|scope| scope.pause.is_some())
-                })
-            })
-        };
+        let first = world.state().nodes.values().next().cloned();
+        let is_paused =
+            |it: &Machine| it.scopes().get(&warm()).is_some_and(|it| it.pause.is_some());
+        let paused = first.is_some_and(|handle| handle.node.with_machine(is_paused));
         if paused {
             unpause(world, address, &ana).await;
         }
@@ -398,12 +388,8 @@ pub(crate) async fn resolve_open_requests(world: &Arc<World>) {
             Some(id) => {
                 quiet = 0;
                 let ana = ana.clone();
-                call_with_retries(world, address, 4, move |api| {
-                    let ana = ana.clone();
-                    let word = ReasonRequest { reason: Some("over".to_owned()) };
-                    async move { api.deny(&ana, None, id, word).await }
-                })
-                .await;
+                let deny = async move |api: Service| api.deny(&ana, None, id, reason("over")).await;
+                call_with_retries(world, address, 4, deny).await;
             }
             None if quiet > 6 && !paused => return,
             None => quiet += 1,

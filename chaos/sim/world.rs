@@ -2,24 +2,29 @@
 //! invariants.
 
 use crate::boundaries::{Boundary, BoundaryResult, Trap};
+use crate::clock::SimClock;
 use crate::cluster;
 use crate::diagnosis::{DiagnosisResult, Label};
-use crate::invariants::{Event, Invariant};
+use crate::invariants::{Event, FirstApply, Invariants};
 use crate::market::VenueState;
 use crate::mutants::Mutant;
-use crate::network::Network;
+use crate::network::{Network, WORKER};
 use crate::node::NodeHandle;
 use crate::pager::DeliveredNotice;
+use crate::spawn::{SimSpawn, TaskGroup};
 use crate::stories::{Story, StoryResult};
 use crate::tally::Tally;
 use crate::worker::WorkerHandle;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_platform::disk::Disk;
 use cryptorun_platform::net::Service;
+use cryptorun_platform::random::SeededRandom;
+use cryptorun_platform::{Platform, lock};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +127,7 @@ pub(crate) struct World {
     pub trap: Option<Arc<Trap>>,
 }
 
+#[derive(Default)]
 pub(crate) struct State {
     random: u64,
     keep_trace: bool,
@@ -146,7 +152,8 @@ pub(crate) struct State {
     pub failing_drivers: BTreeSet<String>,
     pub stopping: bool,
     last_lifetime_id: u64,
-    invariants: Vec<Box<dyn Invariant>>,
+    pub first_apply: FirstApply,
+    invariants: Invariants,
 }
 
 thread_local! {
@@ -203,15 +210,11 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     // The panic hook records a panic of the main task like any other.
     drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(story))));
     drop(inside);
-    let (mut outcome, nodes, workers, services) = {
-        let mut state = world.state();
-        (
-            std::mem::take(&mut state.outcome),
-            std::mem::take(&mut state.nodes),
-            std::mem::take(&mut state.workers),
-            std::mem::take(&mut state.services),
-        )
-    };
+    let mut outcome = std::mem::take(&mut world.state().outcome);
+    // Drop the processes outside the lock, because they refer to the world.
+    let nodes = std::mem::take(&mut world.state().nodes);
+    let workers = std::mem::take(&mut world.state().workers);
+    let services = std::mem::take(&mut world.state().services);
     drop((nodes, workers, services));
     drop(runtime);
     crate::mutants::arm(None);
@@ -235,20 +238,8 @@ impl World {
             random: seed,
             keep_trace: options.keep_trace,
             outcome: Outcome { seed, hash: 0xCBF2_9CE4_8422_2325, ..Outcome::default() },
-            alive: BTreeMap::new(),
-            nodes: BTreeMap::new(),
-            workers: BTreeMap::new(),
-            services: BTreeMap::new(),
-            network: Network::default(),
-            slow_disks: BTreeMap::new(),
-            frozen: BTreeMap::new(),
-            venue: VenueState::default(),
-            damaged_files: BTreeSet::new(),
-            delivered: Vec::new(),
-            failing_drivers: Default::default(),
-            stopping: false,
-            last_lifetime_id: 0,
-            invariants: crate::invariants::all(theme, &scopes),
+            invariants: Invariants::new(theme, &scopes),
+            ..State::default()
         };
         let (base, jitter) = (2 + state.random_below(40), 1 + state.random_below(20));
         state.network = Network::new(base, jitter);
@@ -256,18 +247,33 @@ impl World {
             Theme::Boundary(boundary) => Some(Trap::new(boundary.kind)),
             _ => None,
         };
-        Self {
-            state: Mutex::new(state),
-            start: tokio::time::Instant::now(),
-            options,
-            theme,
-            scopes,
-            trap,
-        }
+        let start = tokio::time::Instant::now();
+        Self { state: Mutex::new(state), start, options, theme, scopes, trap }
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
+    }
+
+    /// Returns the running node with this id.
+    pub fn node(&self, id: u64) -> Option<NodeHandle> {
+        self.state().nodes.get(&id).cloned()
+    }
+
+    /// Returns the running worker of a region.
+    pub fn worker(&self, region_id: u64) -> Option<WorkerHandle> {
+        self.state().workers.get(&(WORKER + region_id)).cloned()
+    }
+
+    /// Returns the platform of a process that is starting, with a random generator seeded from the world's.
+    pub fn platform(
+        &self,
+        clock: &Arc<SimClock>,
+        tasks: &Arc<TaskGroup>,
+        disk: Arc<dyn Disk>,
+    ) -> Platform {
+        let random = Arc::new(SeededRandom::new(self.random_u64()));
+        Platform { clock: clock.clone(), random, spawn: Arc::new(SimSpawn(tasks.clone())), disk }
     }
 
     pub fn seed(&self) -> u64 {
@@ -316,28 +322,17 @@ impl World {
 
     /// Passes an event to every invariant.
     pub fn emit(&self, event: &Event<'_>) {
-        self.emit_to(event, |_| true);
+        self.emit_to(None, event);
     }
 
     /// Passes an event of one scope to the invariants of that scope and of the whole cluster.
     pub fn emit_in_scope(&self, scope: &ScopeId, event: &Event<'_>) {
-        self.emit_to(event, |invariant| invariant.scope().is_none_or(|own| own == scope));
+        self.emit_to(Some(scope), event);
     }
 
-    fn emit_to(&self, event: &Event<'_>, is_concerned: impl Fn(&dyn Invariant) -> bool) {
-        let now = self.now();
-        let mut state = self.state();
-        let mut invariants = std::mem::take(&mut state.invariants);
-        let mut wrong = Vec::new();
-        for invariant in invariants.iter_mut().filter(|it| is_concerned(it.as_ref())) {
-            if let Err(reason) = invariant.observe(now, event) {
-                let scope = invariant.scope().map(|scope| format!("{scope}: ")).unwrap_or_default();
-                wrong.push(format!("{}: {scope}{reason}", invariant.name()));
-            }
-            invariant.flush_tally(&mut state.outcome.tally);
-        }
-        state.invariants = invariants;
-        for text in wrong {
+    fn emit_to(&self, scope: Option<&ScopeId>, event: &Event<'_>) {
+        let (now, state) = (self.now(), &mut *self.state());
+        for text in state.invariants.observe(now, scope, event, &mut state.outcome.tally) {
             state.append_trace(now.as_micros(), format_args!("VIOLATION {text}"));
             state.outcome.violations.push(text);
         }
@@ -379,6 +374,13 @@ impl World {
 }
 
 impl State {
+    /// Cuts a crashing process off from the network.
+    pub fn cut_io(&mut self, address: u64) {
+        self.alive.remove(&address);
+        self.services.remove(&address);
+        self.frozen.remove(&address);
+    }
+
     pub fn random_u64(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.random;

@@ -3,8 +3,7 @@
 //! Candles are fresh when they include the venue's trades up to shortly before the grant. The age that a worker reports
 //! is not used, because older versions report it incorrectly.
 
-use crate::BenchError;
-use crate::ours;
+use crate::{BenchError, ResultExt, ours};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::Candles;
@@ -42,7 +41,7 @@ pub async fn measure(options: DemoOptions) -> Result<Duration, BenchError> {
 async fn lose_holder(lab: &Lab) -> Result<Duration, BenchError> {
     let ana = Operator::new(lab, USERS[0])?;
     let killed = lab.supervisor.kill(LOST_REGION, KillSignal::Kill, true);
-    killed.map_err(|error| BenchError::failed("losing a region", error))?;
+    killed.context("losing a region")?;
     while !ana.status().await.is_ok_and(|status| {
         let holder = scope_of(&status, &warm_scope()).and_then(|scope| scope.holder.as_ref());
         holder.is_some_and(|holder| holder.as_str() != LOST_REGION)

@@ -3,16 +3,15 @@
 //! One cluster of three regions, with workers and a venue, is measured, given ten times the history, and measured
 //! again. The history is generated through the API, from cancelled switchover requests and pauses.
 
-use super::{AllowedGrowth, HistorySize, Options, Row, SIZES};
-use crate::BenchError;
-use crate::machine::resident_mib;
-use crate::ours;
+use super::{AllowedGrowth, HistorySize, Options, Row, RowSpec, SIZES};
+use crate::machine::{elapsed_ms, resident_mib};
 use crate::report::median;
-use cryptorun_control::api::simulate_offline;
+use crate::{BenchError, ResultExt, ours};
 use cryptorun_control::history::{HistoryLine, LineBody, Records, ReportHistory};
+use cryptorun_control::service::simulate_offline;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::types::time::{LogTime, Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{
     Accepted, AuditPage, Incident, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
     ScopeStatus, SimulationRequest, Status,
@@ -22,6 +21,7 @@ use cryptorun_lab::demo::{Lab, REGIONS};
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::disk::RealDisk;
+use cryptorun_platform::random::{OsRandom, Random};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -29,26 +29,32 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-const PAUSE: &str = "a switchover's write pause, ms";
-const COMMAND: &str = "a command, ms";
-const STATUS: &str = "status, ms";
-const START: &str = "a node's start, ms";
-const MEMORY: &str = "a node's memory, MB";
-const SIMULATE: &str = "simulate a day, ms";
-const VERIFY: &str = "audit verify, ms";
-/// Each row's label and allowed growth.
-const ROWS: [(&str, AllowedGrowth); 7] = [
-    (PAUSE, AllowedGrowth::Constant),
-    (COMMAND, AllowedGrowth::Constant),
-    (STATUS, AllowedGrowth::Constant),
-    (START, AllowedGrowth::Constant),
-    (MEMORY, AllowedGrowth::Constant),
-    (SIMULATE, AllowedGrowth::Linear),
-    (VERIFY, AllowedGrowth::Linear),
+/// The quantity that a row measures.
+#[derive(Clone, Copy)]
+enum Metric {
+    WritePause,
+    Command,
+    Status,
+    NodeStart,
+    NodeMemory,
+    Simulate,
+    AuditVerify,
+}
+
+const ROWS: [RowSpec<Metric>; 7] = [
+    ("a switchover's write pause, ms", AllowedGrowth::Constant, Metric::WritePause),
+    ("a command, ms", AllowedGrowth::Constant, Metric::Command),
+    ("status, ms", AllowedGrowth::Constant, Metric::Status),
+    ("a node's start, ms", AllowedGrowth::Constant, Metric::NodeStart),
+    ("a node's memory, MB", AllowedGrowth::Constant, Metric::NodeMemory),
+    ("simulate a day, ms", AllowedGrowth::Linear, Metric::Simulate),
+    ("audit verify, ms", AllowedGrowth::Linear, Metric::AuditVerify),
 ];
 
 /// Number of commands in flight while history is generated.
 const CONCURRENCY: usize = 32;
+/// Number of runs per measurement of an operation that takes about a millisecond, and varies by as much.
+const SHORT_RUNS: usize = 25;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Wait after generating history, because snapshots and history files are still being written after the last response.
 const SETTLE_DELAY: Duration = Duration::from_secs(10);
@@ -57,7 +63,7 @@ const STARTUP_DELAY: Duration = Duration::from_secs(3);
 
 /// Measures each selected row at both [`SIZES`].
 pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
-    let wanted: Vec<_> = ROWS.into_iter().filter(|(label, _)| options.selects_row(label)).collect();
+    let wanted = options.select(&ROWS);
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
@@ -70,23 +76,22 @@ pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
 async fn measure(
     lab: &Lab,
     options: &Options,
-    wanted: &[(&'static str, AllowedGrowth)],
+    wanted: &[RowSpec<Metric>],
 ) -> Result<Vec<Row>, BenchError> {
     let driver =
         ClusterDriver { lab, ana: Operator::new(lab, "ana")?, ben: Operator::new(lab, "ben")? };
-    let mut rows: Vec<Row> = Vec::new();
-    for (label, grows) in wanted {
-        rows.push(Row { label, values: [0.0; 2], allowed_growth: *grows });
-    }
+    let row = |&(label, allowed_growth, _): &RowSpec<Metric>| Row {
+        label,
+        values: [0.0; 2],
+        allowed_growth,
+    };
+    let mut rows: Vec<Row> = wanted.iter().map(row).collect();
     for (at, size) in SIZES.iter().enumerate() {
         driver.generate_history(size).await?;
         tokio::time::sleep(SETTLE_DELAY).await;
-        for row in &mut rows {
-            let mut figures = Vec::new();
-            for _ in 0..options.rounds {
-                figures.push(driver.measure_row(row.label).await?);
-            }
-            row.values[at] = median(figures);
+        for (row, (.., metric)) in rows.iter_mut().zip(wanted) {
+            row.values[at] =
+                median_of(options.rounds, async || driver.measure(*metric).await).await?;
         }
     }
     Ok(rows)
@@ -108,8 +113,7 @@ struct ClusterDriver<'l> {
 impl ClusterDriver<'_> {
     /// Adds promotions and audit entries until the cluster's history reaches `size`.
     async fn generate_history(&self, size: &HistorySize) -> Result<(), BenchError> {
-        let existing =
-            self.ana.promotions().await.map_err(|e| BenchError::bad_response("promotions", e))?;
+        let existing = self.ana.promotions().await.response_of("promotions")?;
         let to = other_region(&self.scope().await?);
         for _ in existing.len()..size.promotions {
             let id = self.request_switchover(to).await?;
@@ -127,13 +131,11 @@ impl ClusterDriver<'_> {
     /// Runs a CLI command and returns an error unless it exits with 0.
     async fn run_cli(&self, words: &[&str]) -> Result<(), BenchError> {
         let output = self.ana.run_cli(words).await?;
-        match output.code {
-            0 => Ok(()),
-            code => Err(BenchError::bad_response(
-                words.join(" "),
-                format!("exit {code}: {}", output.stderr),
-            )),
+        if output.code == 0 {
+            return Ok(());
         }
+        let cause = format!("exit {}: {}", output.code, output.stderr);
+        Err(BenchError::bad_response(words.join(" "), cause))
     }
 
     async fn pause(&self) -> Result<(), BenchError> {
@@ -166,18 +168,17 @@ impl ClusterDriver<'_> {
         }
     }
 
-    /// Takes one measurement of the row in [`ROWS`] with the given label.
-    async fn measure_row(&self, label: &str) -> Result<f64, BenchError> {
-        match label {
-            PAUSE => self.switchover().await,
-            COMMAND => median_of_runs(async || timed(self.pause()).await).await,
-            STATUS => {
-                median_of_runs(async || timed(get::<Status>(&self.ana, "/v1/status")).await).await
-            }
-            START => self.restart().await,
-            MEMORY => self.memory().await,
-            SIMULATE => self.simulate().await,
-            _ => timed(self.run_cli(&["audit", "verify"])).await,
+    /// Takes one measurement.
+    async fn measure(&self, metric: Metric) -> Result<f64, BenchError> {
+        let status = async || timed(get::<Status>(&self.ana, "/v1/status")).await;
+        match metric {
+            Metric::WritePause => self.switchover().await,
+            Metric::Command => median_of(SHORT_RUNS, async || timed(self.pause()).await).await,
+            Metric::Status => median_of(SHORT_RUNS, status).await,
+            Metric::NodeStart => self.restart().await,
+            Metric::NodeMemory => self.memory().await,
+            Metric::Simulate => self.simulate().await,
+            Metric::AuditVerify => timed(self.run_cli(&["audit", "verify"])).await,
         }
     }
 
@@ -202,10 +203,8 @@ impl ClusterDriver<'_> {
             match pause.filter(|_| now.promotion.ended.is_some()) {
                 Some(pause) => return Ok(pause as f64),
                 None if SystemClock.boot() - begun > WAIT_TIMEOUT => {
-                    return Err(BenchError::bad_response(
-                        path,
-                        "the scope did not move in a minute",
-                    ));
+                    let cause = "the scope did not move in a minute";
+                    return Err(BenchError::bad_response(path, cause));
                 }
                 None => tokio::time::sleep(Duration::from_millis(100)).await,
             }
@@ -214,20 +213,18 @@ impl ClusterDriver<'_> {
 
     /// Kills a follower node, restarts it, and returns the ms until it responds again.
     async fn restart(&self) -> Result<f64, BenchError> {
-        let to_error = |e| BenchError::failed("a node", e);
-        let process = self.lab.sites[2].node_process_name();
-        self.lab.supervisor.kill(&process, KillSignal::Kill, true).map_err(to_error)?;
-        let down = |now: &cryptorun_lab::protocol::ProcessStatus| now.pid.is_none();
-        self.lab.supervisor.wait_until(&process, down).await.map_err(to_error)?;
+        let (supervisor, process) = (&self.lab.supervisor, self.lab.sites[2].node_process_name());
+        supervisor.kill(&process, KillSignal::Kill, true).context("a node")?;
+        supervisor.wait_until(&process, |now| now.pid.is_none()).await.context("a node")?;
         let begun = SystemClock.boot();
-        self.lab.supervisor.start_again(&process).map_err(to_error)?;
+        supervisor.start_again(&process).context("a node")?;
         while self.ana.get_from_node::<Status>(2, "/v1/status?consistency=stale").await.is_err() {
             if SystemClock.boot() - begun > WAIT_TIMEOUT {
                 return Err(BenchError::bad_response(process, "it does not answer after a minute"));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        Ok(millis(SystemClock.boot() - begun))
+        Ok(elapsed_ms(begun))
     }
 
     /// Returns a node's resident memory in MiB. Restarts the node first, to exclude memory left over from a burst of
@@ -258,8 +255,7 @@ impl ClusterDriver<'_> {
         let whole =
             whole.ok_or_else(|| BenchError::bad_response("an incident", "it has no records"))?;
         let folder = self.lab.folder.join("a-day");
-        let to_error = |e| BenchError::failed("a day of history", e);
-        let (start, end) = write_idle_day(&folder, whole).map_err(to_error)?;
+        let (start, end) = write_idle_day(&folder, whole).context("a day of history")?;
         let request = SimulationRequest {
             tier: Tier::Warm,
             group: "global".to_owned(),
@@ -271,8 +267,8 @@ impl ClusterDriver<'_> {
         };
         let begun = SystemClock.boot();
         let found = simulate_offline(&folder, &request);
-        let took = SystemClock.boot() - begun;
-        found.map(|_| millis(took)).map_err(|cause| BenchError::bad_response("simulate", cause))
+        let took = elapsed_ms(begun);
+        found.map(|_| took).response_of("simulate")
     }
 }
 
@@ -296,47 +292,39 @@ fn write_idle_day(folder: &Path, mut records: Records) -> std::io::Result<(WallT
             records.promotions.clear();
         }
         records.index += 100;
-        records.clock.now.log = later(records.clock.now.log, INTERVAL_MS);
+        records.clock.now.log = records.clock.now.log + Millis(INTERVAL_MS);
         records.clock.now.wall = at;
         for region in &mut records.regions {
             region.report.wall = at;
-            region.reported_at = region.reported_at.map(|last| later(last, INTERVAL_MS));
+            region.reported_at = region.reported_at.map(|last| last + Millis(INTERVAL_MS));
         }
         for session in &mut records.sessions {
             session.renew_seq += 10;
-            session.renewed_at = later(session.renewed_at, INTERVAL_MS);
+            session.renewed_at = session.renewed_at + Millis(INTERVAL_MS);
         }
     }
     Ok((start + Millis(1), start + Millis(DAY_MS - 1)))
 }
 
-fn later(at: LogTime, span: u64) -> LogTime {
-    at + Millis(span)
-}
-
-fn millis(span: Duration) -> f64 {
-    span.as_secs_f64() * 1e3
-}
-
 async fn timed<T>(work: impl Future<Output = Result<T, BenchError>>) -> Result<f64, BenchError> {
     let begun = SystemClock.boot();
     work.await?;
-    Ok(millis(SystemClock.boot() - begun))
+    Ok(elapsed_ms(begun))
 }
 
-/// Returns the median of 25 runs, because a measurement of about a millisecond varies by as much.
-async fn median_of_runs(
+async fn median_of(
+    runs: usize,
     work: impl AsyncFn() -> Result<f64, BenchError>,
 ) -> Result<f64, BenchError> {
     let mut figures = Vec::new();
-    for _ in 0..25 {
+    for _ in 0..runs {
         figures.push(work().await?);
     }
     Ok(median(figures))
 }
 
 async fn get<A: DeserializeOwned>(operator: &Operator, path: &str) -> Result<A, BenchError> {
-    operator.get_from_node(0, path).await.map_err(|e| BenchError::bad_response(path, e))
+    operator.get_from_node(0, path).await.response_of(path)
 }
 
 async fn post<A: DeserializeOwned>(
@@ -344,17 +332,11 @@ async fn post<A: DeserializeOwned>(
     path: &str,
     body: &impl Serialize,
 ) -> Result<A, BenchError> {
-    let to_error = |cause: String| BenchError::bad_response(path, cause);
-    let key = format!("{:032x}", rand());
-    let body = serde_json::to_vec(body).map_err(|e| to_error(e.to_string()))?;
-    let (code, response) = operator.post(0, path, &key, body).await.map_err(to_error)?;
+    let key = format!("{:032x}", OsRandom.next_u64());
+    let body = serde_json::to_vec(body).response_of(path)?;
+    let (code, response) = operator.post(0, path, &key, body).await.response_of(path)?;
     match code {
-        200..300 => serde_json::from_slice(&response).map_err(|e| to_error(e.to_string())),
-        _ => Err(to_error(format!("{code} {}", String::from_utf8_lossy(&response)))),
+        200..300 => serde_json::from_slice(&response).response_of(path),
+        _ => Err(format!("{code} {}", String::from_utf8_lossy(&response))).response_of(path),
     }
-}
-
-fn rand() -> u64 {
-    use cryptorun_platform::random::{OsRandom, Random};
-    OsRandom.next_u64()
 }

@@ -3,11 +3,11 @@
 //!
 //! As in `worker.rs`, the measurements run in a different process from the one that wrote the table.
 
-use super::worker::{elapsed_ms, empty_folder, grant, measure_interleaved};
-use super::{AllowedGrowth, Options, Row};
-use crate::BenchError;
-use crate::machine::resident_mib;
-use crate::report::median;
+use super::worker::{empty_folder, grant, measure_interleaved};
+use super::{AllowedGrowth, Options, Row, RowSpec, median_rows};
+use crate::events::{btc_usd, trade};
+use crate::machine::{elapsed_ms, own_pid, resident_mib};
+use crate::{BenchError, BoxError, ResultExt};
 use cryptorun_archive::version::{DataFile, TableSettings, Version};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::position::{Hash, Position};
@@ -19,8 +19,6 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::net::NoPeers;
 use cryptorun_platform::segments::{Owner, WriterMode};
-use cryptorun_worker::ingest::feed::{FeedEvent, Via};
-use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
 use cryptorun_worker::replication::peers::Regions;
 use cryptorun_worker::scope::tier::{EventReader as _, PendingWrite, TierWriter as _};
 use cryptorun_worker::storage::event_log::{EventLog, EventLogSettings};
@@ -34,7 +32,6 @@ use cryptorun_worker::tiers::cold::writer::TableWriter;
 use cryptorun_worker::tiers::store::{self, TierStore};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,70 +56,61 @@ pub struct TableMetrics {
 
 type MetricGetter = fn(&TableMetrics) -> f64;
 
-const ROWS: [(&str, MetricGetter); 3] = [
-    ("a worker opens a table's versions, ms", |it| it.start_ms),
-    ("memory of a worker that has opened them, MiB", |it| it.memory_mib),
-    ("a new holder's first version, ms", |it| it.version_ms),
+const ROWS: [RowSpec<MetricGetter>; 3] = [
+    ("a worker opens a table's versions, ms", AllowedGrowth::Constant, |it| it.start_ms),
+    ("memory of a worker that has opened them, MiB", AllowedGrowth::Constant, |it| it.memory_mib),
+    ("a new holder's first version, ms", AllowedGrowth::Constant, |it| it.version_ms),
 ];
 
 /// Measures each selected row at both history lengths in [`DAYS`].
 pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
-    let wanted: Vec<_> = ROWS.into_iter().filter(|(label, _)| options.selects_row(label)).collect();
+    let wanted = options.select(&ROWS);
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
     let mut folders = Vec::new();
     for days in DAYS {
         let folder = empty_folder(options, &format!("history-{days}"))?;
-        fill(&folder, days).await?;
+        fill(&folder, days).await.context("the history")?;
         folders.push(folder);
     }
-    let samples: Vec<Vec<TableMetrics>> = measure_interleaved(&folders, options.rounds)?;
-    let row = |(label, of)| Row {
-        label,
-        values: [0, 1].map(|size: usize| median(samples[size].iter().map(of).collect())),
-        allowed_growth: AllowedGrowth::Constant,
-    };
-    Ok(wanted.into_iter().map(row).collect())
+    Ok(median_rows(wanted, &measure_interleaved(&folders, options.rounds)?))
 }
 
 /// Measures opening the table in `folder` and writing one version, in the current process.
-pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BenchError> {
+pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BoxError> {
     let begun = SystemClock.boot();
     let (sink, versions, tables) = open(folder)?;
     let start_ms = elapsed_ms(begun);
-    let own = i32::try_from(std::process::id()).ok();
-    let memory_mib = own.and_then(resident_mib).unwrap_or(f64::NAN);
+    let memory_mib = resident_mib(own_pid()).unwrap_or(f64::NAN);
 
     let platform = Platform::real(folder.to_owned());
     let settings = EventLogSettings::new("queue", Owner::new(1, 1));
     let (clock, disk) = (Arc::clone(&platform.clock), Arc::clone(&platform.disk));
-    let event_log = EventLog::open(clock, disk, settings, Arc::new(|| WriterMode::Thread));
-    let event_log = event_log.map_err(|error| history_error(&error))?;
+    let event_log = EventLog::open(clock, disk, settings, Arc::new(|| WriterMode::Thread))?;
     let at_us = platform.clock.wall().0 * 1_000;
     // The trade is newer than any in the table, so each measurement writes one more version.
-    let trade = FeedEvent::Trade(trade(at_us, at_us)?, Via::Feed);
-    event_log.append(&[trade]).await.map_err(|error| history_error(&error))?;
-    let consumer = event_log.consumer(SCOPE_DIR).map_err(|error| history_error(&error))?;
+    event_log.append(&[trade(at_us, at_us)]).await?;
+    let consumer = event_log.consumer(SCOPE_DIR)?;
     let clock = Arc::clone(&platform.clock);
     let regions =
         Regions::new(Arc::new(NoPeers), Arc::clone(&clock), BTreeMap::new(), Box::new(|_, _| {}));
     let copier = Arc::new(Copier::new(scope(), tables, versions, regions));
-    let mut writer = TableWriter::new(consumer, [source()?].into(), copier, clock, None, RETENTION);
+    let mut writer = TableWriter::new(consumer, [btc_usd()].into(), copier, clock, None, RETENTION);
 
     let begun = SystemClock.boot();
     let token = Token { incarnation: 0, epoch: sink.view().highest_token.epoch + 1 };
     grant(&sink, token).await?;
-    writer.begin().await.map_err(|error| history_error(&error))?;
-    writer.drain_input().await.map_err(|error| history_error(&error))?;
-    let ready = writer.drain(WallTime(0), token).await.map_err(|error| history_error(&error))?;
+    writer.begin().await?;
+    writer.drain_input().await?;
+    let ready = writer.drain(WallTime(0), token).await?;
     if ready.count != 1 {
-        return Err(history_error(&"no version was made"));
+        return Err("no version was made".into());
     }
     write(&sink, token, BatchKind::EpochStart, SystemClock.wall(), ready).await?;
     let version_ms = elapsed_ms(begun);
-    sink.close().await.map_err(|error| history_error(&error))?;
-    event_log.close().await.map_err(|error| history_error(&error))?;
+    sink.close().await?;
+    event_log.close().await?;
     Ok(TableMetrics { start_ms, memory_mib, version_ms })
 }
 
@@ -130,7 +118,7 @@ pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BenchError> {
 ///
 /// Each recent version, which a worker may keep in memory, gets its own log record. Older versions share one record per
 /// day, so that filling takes only minutes.
-async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
+async fn fill(folder: &Path, days: u64) -> Result<(), BoxError> {
     let (sink, _, _) = open(folder)?;
     sink.enable_log_shortening();
     let token = Token { incarnation: 0, epoch: 1 };
@@ -166,7 +154,7 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
             if replaced.is_empty() {
                 small.push(file.clone());
                 let span = IdSpan { first: number * 1_000, last: number * 1_000 + 999 };
-                ids.insert(source()?.to_string(), vec![span]);
+                ids.insert(btc_usd().to_string(), vec![span]);
             }
             let settings = TableSettings { created: at, retention_s: RETENTION.as_secs() };
             let settings = Some(settings).filter(|_| number == 0);
@@ -193,16 +181,15 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
         write(&sink, token, kind, at, PendingWrite { rows, count, ..PendingWrite::default() })
             .await?;
     }
-    sink.close().await.map_err(|error| history_error(&error))
+    Ok(sink.close().await?)
 }
 
-fn open(folder: &Path) -> Result<(Sink, SharedVersionStore, Arc<Folder>), BenchError> {
+fn open(folder: &Path) -> Result<(Sink, SharedVersionStore, Arc<Folder>), BoxError> {
     let platform = Platform::real(folder.to_owned());
     let region = RegionName::from("us-east-1");
-    let opened = store::open(&platform, folder, None, &scope(), &region, Owner::new(1, 1));
-    match opened.map_err(|error| history_error(&error))? {
+    match store::open(&platform, folder, None, &scope(), &region, Owner::new(1, 1))? {
         (sink, TierStore::Tables(versions, tables)) => Ok((sink, versions, tables)),
-        _ => Err(history_error(&"there are none")),
+        _ => Err("the scope has no tables".into()),
     }
 }
 
@@ -216,28 +203,12 @@ async fn write(
     kind: BatchKind,
     at: WallTime,
     ready: PendingWrite,
-) -> Result<(), BenchError> {
+) -> Result<(), BoxError> {
     let make = move |prev: Position| {
         let (opened_at, sealed_at, watermark, rows) = (at, at, ready.watermark, ready.count);
         let header = BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows };
         BatchRecord { header, proofs: Vec::new(), rows: ready.rows }
     };
-    let written = sink.write(token, make, Arc::new(|| true)).await;
-    written.map(drop).map_err(|error| history_error(&error))
-}
-
-fn source() -> Result<Source, BenchError> {
-    let symbol = "BTC/USD"
-        .parse()
-        .map_err(|error: cryptorun_core::types::symbol::SymbolError| history_error(&error))?;
-    Ok(Source { venue: VenueId::Kraken, symbol })
-}
-
-fn trade(id: u64, at_us: u64) -> Result<Trade, BenchError> {
-    let (price, qty, price_scale, qty_scale, taker) = (871_234, 1_500_000, 1, 8, Side::Buy);
-    Ok(Trade { source: source()?, id, at_us, price, qty, price_scale, qty_scale, taker })
-}
-
-fn history_error(cause: &dyn Display) -> BenchError {
-    BenchError::failed("the history", cause)
+    sink.write(token, make, Arc::new(|| true)).await?;
+    Ok(())
 }

@@ -4,10 +4,10 @@
 //! The measurements run in a different process from the one that wrote the candles, so that memory use is that of a
 //! newly started worker.
 
-use super::{AllowedGrowth, HistorySize, Options, Row, SIZES};
-use crate::BenchError;
-use crate::machine::resident_mib;
+use super::{AllowedGrowth, HistorySize, Options, Row, RowSpec, SIZES, median_rows};
+use crate::machine::{elapsed_ms, own_pid, resident_mib};
 use crate::report::median;
+use crate::{BenchError, BoxError, ResultExt};
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::region::RegionName;
@@ -41,8 +41,7 @@ pub struct CandleMetrics {
 
 type MetricGetter = fn(&CandleMetrics) -> f64;
 
-/// Each row's label, allowed growth and metric.
-const ROWS: [(&str, AllowedGrowth, MetricGetter); 5] = [
+const ROWS: [RowSpec<MetricGetter>; 5] = [
     ("a worker opens its candles, ms", AllowedGrowth::Constant, |f| f.start_ms),
     ("memory of a worker that has opened them, MiB", AllowedGrowth::Constant, |f| f.memory_mib),
     ("a new holder's first candles, ms", AllowedGrowth::Constant, |f| f.first_write_ms),
@@ -52,18 +51,11 @@ const ROWS: [(&str, AllowedGrowth, MetricGetter); 5] = [
 
 /// Measures each selected row at both [`super::SIZES`].
 pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
-    let wanted: Vec<_> =
-        ROWS.into_iter().filter(|(label, ..)| options.selects_row(label)).collect();
+    let wanted = options.select(&ROWS);
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let samples = measure(options, &SIZES).await?;
-    let row = |(label, allowed_growth, of)| Row {
-        label,
-        values: [0, 1].map(|size: usize| median(samples[size].iter().map(of).collect())),
-        allowed_growth,
-    };
-    Ok(wanted.into_iter().map(row).collect())
+    Ok(median_rows(wanted, &measure(options, &SIZES).await?))
 }
 
 /// Prints the time and memory needed to open the candles after each `--batch-gb` amount of batches. Returns false if
@@ -93,7 +85,7 @@ async fn measure(
     let mut folders = Vec::new();
     for size in sizes {
         let folder = empty_folder(options, &format!("worker-{}", size.days))?;
-        fill(&folder, *size).await?;
+        fill(&folder, *size).await.context("the candles")?;
         folders.push(folder);
     }
     measure_interleaved(&folders, options.rounds)
@@ -102,7 +94,7 @@ async fn measure(
 pub(super) fn empty_folder(options: &Options, name: &str) -> Result<PathBuf, BenchError> {
     let folder = options.place.data.join(name);
     drop(std::fs::remove_dir_all(&folder)); // Left over from an earlier run, if any.
-    std::fs::create_dir_all(&folder).map_err(|error| BenchError::failed("the folder", error))?;
+    std::fs::create_dir_all(&folder).context("the folder")?;
     Ok(folder)
 }
 
@@ -114,7 +106,7 @@ pub(super) fn measure_interleaved<F: DeserializeOwned>(
 ) -> Result<Vec<Vec<F>>, BenchError> {
     // Flush the page cache first, or a measured write could wait for gigabytes of earlier writes.
     let written = std::process::Command::new("sync").status();
-    written.map_err(|error| BenchError::failed("the disk", error))?;
+    written.context("the disk")?;
     let mut samples: Vec<Vec<F>> = folders.iter().map(|_| Vec::new()).collect();
     let taken = (0..rounds).try_for_each(|_| {
         let mut turns = folders.iter().zip(&mut samples);
@@ -128,27 +120,20 @@ pub(super) fn measure_interleaved<F: DeserializeOwned>(
 
 /// Measures `folder` in a new process of this program.
 fn measure_in_subprocess<F: DeserializeOwned>(folder: &Path) -> Result<F, BenchError> {
-    let to_error =
-        |cause: &dyn std::fmt::Display| BenchError::failed("measuring the stored data", cause);
-    let own = std::env::current_exe().map_err(|error| to_error(&error))?;
-    let ended = std::process::Command::new(own)
-        .args(["growth", "--look"])
-        .arg(folder)
-        .output()
-        .map_err(|error| to_error(&error))?;
-    serde_json::from_slice(&ended.stdout)
-        .map_err(|_| to_error(&String::from_utf8_lossy(&ended.stderr)))
+    const TASK: &str = "measuring the stored data";
+    let mut command = std::process::Command::new(std::env::current_exe().context(TASK)?);
+    let ended = command.args(["growth", "--look"]).arg(folder).output().context(TASK)?;
+    let parsed = serde_json::from_slice(&ended.stdout);
+    parsed.map_err(|_| String::from_utf8_lossy(&ended.stderr)).context(TASK)
 }
 
 /// Measures opening, writing and digesting the candles in `folder`, in the current process.
-pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BenchError> {
-    let to_error = |error: &dyn std::fmt::Display| BenchError::failed("the candles", error);
+pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BoxError> {
     let begun = SystemClock.boot();
     let (sink, candles) = open(folder)?;
     sink.enable_log_shortening();
     let start_ms = elapsed_ms(begun);
-    let memory_mib =
-        i32::try_from(std::process::id()).ok().and_then(resident_mib).unwrap_or(f64::NAN);
+    let memory_mib = resident_mib(own_pid()).unwrap_or(f64::NAN);
 
     let begun = SystemClock.boot();
     let view = sink.view();
@@ -156,18 +141,15 @@ pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BenchError> 
     grant(&sink, token).await?;
     write(&sink, token, BatchKind::EpochStart, Vec::new()).await?;
     let keep = CandleSettings::default().keep;
-    let stored = candles.query(move |store| store.newest(keep)).await.map_err(|e| to_error(&e))?;
+    let stored = candles.query(move |store| store.newest(keep)).await?;
     let next = stored.iter().map(|candle| candle.open_us).max().unwrap_or(0) / MINUTE_US + 1;
     let symbols = stored.iter().filter(|c| c.open_us / MINUTE_US + 1 == next).count();
-    Aggregator::new(CandleSettings::default()).seed(stored).map_err(|error| to_error(&error))?;
+    Aggregator::new(CandleSettings::default()).seed(stored)?;
     write(&sink, token, BatchKind::Data, minute(symbols, next)).await?;
     let first_write_ms = elapsed_ms(begun);
 
     let begun = SystemClock.boot();
-    let digest = async {
-        let digest = candles.digest().await.map_err(|error| to_error(&error));
-        digest.map(|_| elapsed_ms(begun))
-    };
+    let digest = async { Ok::<_, BoxError>(candles.digest().await.map(|_| elapsed_ms(begun))?) };
     let concurrent_writes = async {
         let mut slowest = 0.0_f64;
         for later in 1..=20 {
@@ -175,10 +157,10 @@ pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BenchError> 
             write(&sink, token, BatchKind::Data, minute(symbols, next + later)).await?;
             slowest = slowest.max(elapsed_ms(begun));
         }
-        Ok::<_, BenchError>(slowest)
+        Ok::<_, BoxError>(slowest)
     };
     let (digest_ms, write_beside_ms) = tokio::try_join!(digest, concurrent_writes)?;
-    sink.close().await.map_err(|error| to_error(&error))?;
+    sink.close().await?;
     Ok(CandleMetrics { start_ms, memory_mib, first_write_ms, digest_ms, write_beside_ms })
 }
 
@@ -188,7 +170,7 @@ const UNBATCHED_MINUTES: u64 = 720;
 
 /// Writes `size.days` of candles. All but the last hours go in large batches, because one batch per minute would take
 /// an hour.
-async fn fill(folder: &Path, size: HistorySize) -> Result<(), BenchError> {
+async fn fill(folder: &Path, size: HistorySize) -> Result<(), BoxError> {
     let (sink, _) = open(folder)?;
     sink.enable_log_shortening();
     let token = Token { incarnation: 0, epoch: 1 };
@@ -204,14 +186,12 @@ async fn fill(folder: &Path, size: HistorySize) -> Result<(), BenchError> {
         write(&sink, token, BatchKind::Data, (0..size.symbols).flat_map(of).collect()).await?;
         at = to + 1;
     }
-    sink.close().await.map_err(|error| BenchError::failed("the candles", error))
+    Ok(sink.close().await?)
 }
 
-fn open(folder: &Path) -> Result<(Sink, CandleStoreHandle), BenchError> {
-    let to_error = |error: &dyn std::fmt::Display| BenchError::failed("the candles", error);
+fn open(folder: &Path) -> Result<(Sink, CandleStoreHandle), BoxError> {
     let platform = Platform::real(folder.to_owned());
-    let candles = CandleStoreHandle::open(&platform.spawn, Some(&folder.join("candles.sqlite")))
-        .map_err(|error| to_error(&error))?;
+    let candles = CandleStoreHandle::open(&platform.spawn, Some(&folder.join("candles.sqlite")))?;
     let place = SinkConfig {
         dir: Path::new("warm-global"),
         store: candles.store(),
@@ -220,17 +200,14 @@ fn open(folder: &Path) -> Result<(Sink, CandleStoreHandle), BenchError> {
         segment_bytes: SEGMENT_BYTES,
     };
     let (scope, region) = (ScopeId::new(Tier::Warm, "global"), RegionName::from("us-east-1"));
-    let sink = Sink::open(&platform, place, &scope, &region, WriterMode::Thread)
-        .map_err(|error| to_error(&error))?;
-    Ok((sink, candles))
+    Ok((Sink::open(&platform, place, &scope, &region, WriterMode::Thread)?, candles))
 }
 
 pub(super) async fn grant(sink: &Sink, token: Token) -> Result<(), BenchError> {
     let start = sink.view().end;
     let region = sink.region().clone();
     let epoch = Epoch { token, region, start, at: Stamp::default(), promotion: None };
-    let known = sink.acknowledge(vec![epoch]).await;
-    known.map(drop).map_err(|error| BenchError::failed("a grant", error))
+    sink.acknowledge(vec![epoch]).await.map(drop).context("a grant")
 }
 
 async fn write(
@@ -248,8 +225,7 @@ async fn write(
             BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
         CandleBatch { header, proofs: Vec::new(), rows }
     };
-    let written = sink.write(token, make, Arc::new(|| true)).await;
-    written.map(drop).map_err(|error| BenchError::failed("a write", error))
+    sink.write(token, make, Arc::new(|| true)).await.map(drop).context("a write")
 }
 
 /// Returns one closed candle with ten trades for each symbol.
@@ -284,8 +260,4 @@ pub fn candle(number: usize, minute: u64) -> Option<Candle> {
         state: CandleState::Closed,
         revision: 0,
     })
-}
-
-pub(super) fn elapsed_ms(begun: cryptorun_platform::clock::BootTime) -> f64 {
-    (SystemClock.boot() - begun).as_secs_f64() * 1e3
 }

@@ -15,7 +15,7 @@ impl Model for LeaseModel {
         let mut state = State {
             tick: 0,
             cluster: self.snapshot.clone(),
-            leader: Some(Leader { offset_ms: 0, rate: Rate::Fast, ticks_since_anchor: 0 }),
+            leader: Some(Leader::new(Rate::Fast)),
             old_anchor: None,
             pending: Vec::new(),
             requests: BTreeSet::new(),
@@ -41,14 +41,8 @@ impl Model for LeaseModel {
             self.open_immediately(&mut state, 2);
         }
         self.renew_immediately(&mut state, 0, false);
-        self.bounds
-            .leader_rates
-            .iter()
-            .map(|rate| {
-                let leader = Some(Leader { offset_ms: 0, rate: *rate, ticks_since_anchor: 0 });
-                State { leader, ..state.clone() }
-            })
-            .collect()
+        let led_at = |rate: &Rate| State { leader: Some(Leader::new(*rate)), ..state.clone() };
+        self.bounds.leader_rates.iter().map(led_at).collect()
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -112,10 +106,8 @@ impl Model for LeaseModel {
             }
             Action::Release(from) => {
                 state.budget.releases -= 1;
-                let process = &mut state.processes[from];
-                let mut leases = HeldLeases::clone(process.leases.as_ref()?);
-                let token = leases.relinquish(&self.scope)?;
-                process.leases = Some(Digested::new(leases));
+                let leases = state.processes[from].leases.as_mut()?;
+                let token = leases.update(|it| it.relinquish(&self.scope))?;
                 state.requests.insert(Request::Release { from, token });
             }
             Action::End(from) => {
@@ -247,14 +239,9 @@ impl LeaseModel {
 
     /// Returns whether no two sessions hold a lease with the same token.
     fn one_session_per_token(&self, state: &State) -> bool {
-        let mut tokens: Vec<Token> = state
-            .processes
-            .iter()
-            .filter_map(|process| process.leases.as_ref()?.held(&self.scope))
-            .map(|held| held.token)
-            .collect();
-        tokens.sort_unstable();
-        tokens.windows(2).all(|pair| pair[0] != pair[1])
+        let held = state.processes.iter().filter_map(|it| it.leases.as_ref()?.held(&self.scope));
+        let mut tokens = BTreeSet::new();
+        held.into_iter().all(|held| tokens.insert(held.token))
     }
 
     fn open_immediately(&self, state: &mut State, process: usize) {

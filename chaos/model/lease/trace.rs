@@ -1,7 +1,8 @@
 //! Formats the lease model's bounds and traces for the command line.
 
-use super::{Action, LeaseModel, PROCESSES, Request, State};
+use super::{Action, LeaseModel, PROCESSES, Proposal, Request, State};
 use crate::clock::boot_ns;
+use crate::cluster::Applier;
 use crate::facts::{Fact, Facts};
 use crate::report::CheckedModel;
 use cryptorun_core::model::command::{Command, Renewed};
@@ -27,8 +28,8 @@ impl CheckedModel for LeaseModel {
         )
     }
 
-    fn facts(&self) -> &Facts {
-        &self.facts
+    fn counters(&self) -> (&Facts, &Applier) {
+        (&self.facts, &self.applier)
     }
 
     fn required_facts(&self) -> Vec<Fact> {
@@ -38,10 +39,6 @@ impl CheckedModel for LeaseModel {
         facts.extend((bounds.leader_changes > 0).then_some(Fact::StampedEntryLost));
         facts.extend((bounds.restores > 0).then_some(Fact::Restore));
         facts
-    }
-
-    fn applied_count(&self) -> usize {
-        self.applier.applied_count()
     }
 
     fn describe(&self, before: &State, action: &Action, after: &State) -> String {
@@ -54,11 +51,8 @@ impl CheckedModel for LeaseModel {
                 let held = process.leases.as_ref()?.held(&self.scope)?;
                 let now = boot_ns(process.rate, after.tick);
                 let left = held.deadline.saturating_sub(now) / 1_000_000;
-                Some(format!(
-                    "{} holds {} for {left} ms of its clock",
-                    process_name(at),
-                    held.token
-                ))
+                let (name, token) = (process_name(at), held.token);
+                Some(format!("{name} holds {token} for {left} ms of its clock"))
             })
             .collect();
         let holds = if holds.is_empty() { "no holder".to_owned() } else { holds.join(", ") };
@@ -89,17 +83,13 @@ impl LeaseModel {
                 None => "nothing to commit".to_owned(),
             },
             Action::DeliverResponse { reply, to } => {
-                format!(
-                    "{} receives the response to {}",
-                    process_name(*to),
-                    describe_response(&reply.renewed)
-                )
+                let response = describe_response(&reply.renewed);
+                format!("{} receives the response to {response}", process_name(*to))
             }
-            Action::LoseLeader { keep } => format!(
-                "the leader is gone, {} of {} uncommitted entries survive",
-                keep,
-                before.pending.len()
-            ),
+            Action::LoseLeader { keep } => {
+                let pending = before.pending.len();
+                format!("the leader is gone, {keep} of {pending} uncommitted entries survive")
+            }
             Action::ElectLeader { rate, again } => format!(
                 "{} leads, its clock {}",
                 if *again { "the first leader" } else { "another node" },
@@ -131,28 +121,24 @@ fn describe_request(request: &Request) -> String {
     }
 }
 
-fn describe_proposal(what: &super::Proposal) -> String {
-    match what {
-        super::Proposal::Request(request) => describe_request(request),
-        super::Proposal::Controller(command) => describe_command(command),
-        super::Proposal::Tick => "a tick".to_owned(),
+fn describe_proposal(proposal: &Proposal) -> String {
+    match proposal {
+        Proposal::Request(request) => describe_request(request),
+        Proposal::Controller(command) => describe_command(command),
+        Proposal::Tick => "a tick".to_owned(),
     }
 }
 
 fn describe_response(renewed: &Renewed) -> String {
     let listed: Vec<String> =
         renewed.extended.iter().map(|lease| lease.token.to_string()).collect();
-    format!(
-        "{}/{}'s renewal {}, {}",
-        renewed.session.worker,
-        renewed.session.boot,
-        renewed.seq,
-        if listed.is_empty() {
-            "no lease".to_owned()
-        } else {
-            format!("lease {}", listed.join(" "))
-        }
-    )
+    let leases = if listed.is_empty() {
+        "no lease".to_owned()
+    } else {
+        format!("lease {}", listed.join(" "))
+    };
+    let Renewed { session, seq, .. } = renewed;
+    format!("{}/{}'s renewal {seq}, {leases}", session.worker, session.boot)
 }
 
 /// Returns a short description of a controller command.

@@ -1,10 +1,9 @@
 //! Actions, transitions and invariants of the approval model.
 
 use super::*;
-use cryptorun_core::model::command::{Approve, Cancel, Deny, RequestPromotion};
+use cryptorun_core::model::command::{Approve, Cancel, Deny};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::Mode;
-use cryptorun_core::model::users::{Grant, Person, Role as PersonRole};
 use stateright::{Model, Property};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,24 +31,16 @@ impl Model for ApprovalModel {
     /// Starts with the first region holding the lease and no promotion requested.
     fn init_states(&self) -> Vec<State> {
         let mut config = setup::config(timing(), limits(), 3, Mode::Approve);
-        let approver =
-            Person { grants: vec![Grant { role: PersonRole::Approver, tier: None, region: None }] };
-        config.people.insert("eve".into(), approver.clone());
+        config.people.insert("eve".into(), setup::approver());
         if self.mutant == Some(Mutant::OneHumanTwice) {
-            config.people.insert("ana-2".into(), approver);
+            config.people.insert("ana-2".into(), setup::approver());
         }
         let mut state = State {
             cluster: setup::init_cluster(config),
             workers: [None, None, None],
             requests: Vec::new(),
             violation: None,
-            budget: ActionBudget {
-                requests: self.bounds.requests,
-                approvals: self.bounds.approvals,
-                denials: self.bounds.denials,
-                waits: self.bounds.waits,
-                leaves: self.bounds.leaves,
-            },
+            budget: self.bounds.clone(),
         };
         for at in 0..3 {
             self.open(&mut state, at);
@@ -155,15 +146,8 @@ impl Model for ApprovalModel {
 
 impl ApprovalModel {
     fn request_switchover(&self, state: &mut State, identity: usize, to: usize) -> Option<()> {
-        let ask = RequestPromotion {
-            kind: Kind::Switchover,
-            scope: self.scope.clone(),
-            from: None,
-            to: setup::regions()[to].clone(),
-            reason: Some("a test".to_owned()),
-            plan: None,
-        };
-        let step = self.apply_now(state, &Self::person(identity), &Command::RequestPromotion(ask));
+        let request = setup::request_promotion(Kind::Switchover, setup::regions()[to].clone());
+        let step = self.apply_now(state, &Self::person(identity), &request);
         let Ok(Outcome::Promotion { id, .. }) = &*step.answer else { return None };
         let approvers = BTreeSet::new();
         let (denied, granted) = (false, false);
@@ -197,10 +181,8 @@ impl ApprovalModel {
             request.age.1 = (request.age.1 + u8::from(wall)).min(2);
         }
         self.apply(state, ahead, &Actor::Node(1), &Command::Tick);
-        let expired = |p: &&Promotion| {
-            matches!(p.state, Stage::Ended(cryptorun_core::model::promotion::Outcome::Expired))
-        };
-        if state.cluster.machine().promotions().values().any(|p| expired(&p)) {
+        let expired = |p: &Promotion| p.state == Stage::Ended(PromotionOutcome::Expired);
+        if state.cluster.machine().promotions().values().any(expired) {
             self.facts.reached(Fact::ApprovalExpired);
         }
     }

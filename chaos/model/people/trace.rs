@@ -14,18 +14,14 @@ impl CheckedModel for ApprovalModel {
         )
     }
 
-    fn facts(&self) -> &Facts {
-        &self.facts
+    fn counters(&self) -> (&Facts, &Applier) {
+        (&self.facts, &self.applier)
     }
 
     fn required_facts(&self) -> Vec<Fact> {
         let mut facts = vec![Fact::SwitchoverGranted, Fact::SwitchoverDone, Fact::ApprovalRefused];
         facts.extend((self.bounds.waits > 1).then_some(Fact::ApprovalExpired));
         facts
-    }
-
-    fn applied_count(&self) -> usize {
-        self.applier.applied_count()
     }
 
     fn describe(&self, _: &State, action: &Action, after: &State) -> String {
@@ -47,27 +43,17 @@ impl CheckedModel for ApprovalModel {
             Action::Leave(at) => format!("the worker of {} leaves", region(at)),
         };
         let scope = self.scope(&after.cluster);
-        let open: Vec<String> = after
-            .cluster
-            .machine()
-            .promotions()
-            .values()
-            .map(|p| {
-                let state = match &p.state {
-                    Stage::Waiting => "waits".to_owned(),
-                    Stage::Running => "runs".to_owned(),
-                    Stage::Ended(outcome) => outcome.as_str().to_owned(),
-                };
-                format!("{} to {} {state}", p.id, p.to)
-            })
-            .collect();
-        format!(
-            "{description} [{} {} in {}, version {}; {}]",
-            scope.phase,
-            scope.highest,
-            scope.assigned,
-            scope.assignment_version,
-            open.join(", ")
-        )
+        let describe = |p: &Promotion| {
+            let state = match &p.state {
+                Stage::Waiting => "waits",
+                Stage::Running => "runs",
+                Stage::Ended(outcome) => outcome.as_str(),
+            };
+            format!("{} to {} {state}", p.id, p.to)
+        };
+        let open: Vec<_> = after.cluster.machine().promotions().values().map(describe).collect();
+        let Scope { phase, highest, assigned, assignment_version: version, .. } = scope;
+        let open = open.join(", ");
+        format!("{description} [{phase} {highest} in {assigned}, version {version}; {open}]")
     }
 }

@@ -1,9 +1,8 @@
 //! Actions, transitions and invariants of the sink model.
 
-use super::obey;
-use super::*;
+use super::{obey, *};
 use cryptorun_core::controller::directive::{HandOver, Want};
-use cryptorun_core::model::command::{Approve, RequestPromotion};
+use cryptorun_core::model::command::Approve;
 use stateright::{Model, Property};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,28 +54,9 @@ impl Model for SinkModel {
         let mut config = setup::config(timing(), limits(), 3, self.bounds.mode);
         config.scopes.values_mut().for_each(|policy| policy.people = 1);
         let bounds = &self.bounds;
-        let site = Site {
-            boot: 0,
-            silent: false,
-            leases: None,
-            delayed_response: None,
-            epoch: None,
-            drained: None,
-            abandoned_drain: None,
-            follows: None,
-            handover: None,
-            write: None,
-            sink: Sink {
-                chain: Vec::new(),
-                highest: Token::NONE,
-                sealed: None,
-                highest_ever: Token::NONE,
-                fence_violated: false,
-            },
-        };
         let mut state = State {
             cluster: setup::init_cluster(config),
-            sites: [site.clone(), site.clone(), site],
+            sites: Default::default(),
             next_record_id: 0,
             handed_over: Vec::new(),
             lost_sealed_records: false,
@@ -263,23 +243,18 @@ impl SinkModel {
         if site.handover.is_some() {
             to.push(Action::HandOver(at));
         }
-        match &site.leases {
-            None => to.push(Action::Open(at)),
-            Some(_) => {
-                if site.delayed_response.is_none() && self.needs_renewal(state, at) {
-                    to.push(Action::Renew(at));
-                }
-                if site.delayed_response.is_none()
-                    && state.budget.delayed_responses > 0
-                    && self.believed_token(site).is_some()
-                {
-                    to.push(Action::RenewLate(at));
-                }
-                to.push(Action::ApplyDirective(at));
-                if self.has_mutant(Mutant::ControllerHandsOver) && site.handover.is_none() {
-                    to.push(Action::HandOverForHolder(at));
-                }
+        if site.leases.is_none() {
+            return to.push(Action::Open(at));
+        }
+        if site.delayed_response.is_none() {
+            to.extend(self.needs_renewal(state, at).then_some(Action::Renew(at)));
+            if state.budget.delayed_responses > 0 && self.believed_token(site).is_some() {
+                to.push(Action::RenewLate(at));
             }
+        }
+        to.push(Action::ApplyDirective(at));
+        if self.has_mutant(Mutant::ControllerHandsOver) && site.handover.is_none() {
+            to.push(Action::HandOverForHolder(at));
         }
     }
 
@@ -325,11 +300,9 @@ impl SinkModel {
     fn resume(&self, state: &mut State, at: usize) {
         let site = &mut state.sites[at];
         if self.has_mutant(Mutant::AbortAfterHandover)
-            && let (Some((_, token, _)), Some(leases)) = (site.handover, &site.leases)
+            && let (Some((_, token, _)), Some(leases)) = (site.handover, &mut site.leases)
         {
-            let mut leases = HeldLeases::clone(leases);
-            leases.undo_relinquish(&self.scope, token);
-            site.leases = Some(Digested::new(leases));
+            leases.update(|it| it.undo_relinquish(&self.scope, token));
             site.epoch = Some(token);
         }
         let Some(token) = site.epoch else { return };
@@ -345,15 +318,8 @@ impl SinkModel {
 
     fn request_switchover(&self, state: &mut State) {
         let ana = Actor::Person("ana".into());
-        let ask = RequestPromotion {
-            kind: Kind::Switchover,
-            scope: self.scope.clone(),
-            from: None,
-            to: setup::regions()[1].clone(),
-            reason: Some("a test".to_owned()),
-            plan: None,
-        };
-        let step = self.apply(state, 0, &ana, &Command::RequestPromotion(ask));
+        let request = setup::request_promotion(Kind::Switchover, setup::regions()[1].clone());
+        let step = self.apply(state, 0, &ana, &request);
         if let Ok(Outcome::Promotion { id, people_missing: 1.. }) = &*step.answer {
             let approve = Approve { promotion: *id, reason: None, certificate: None };
             self.apply(state, 0, &Actor::Person("ben".into()), &Command::Approve(approve));

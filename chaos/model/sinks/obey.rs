@@ -66,10 +66,7 @@ impl SinkModel {
     }
 
     pub(super) fn relinquish_lease(&self, site: &mut Site) -> Option<Token> {
-        let mut leases = HeldLeases::clone(site.leases.as_ref()?);
-        let token = leases.relinquish(&self.scope);
-        site.leases = Some(Digested::new(leases));
-        token
+        site.leases.as_mut()?.update(|it| it.relinquish(&self.scope))
     }
 
     fn become_primary(&self, state: &mut State, at: usize, token: Token, start: Position) {

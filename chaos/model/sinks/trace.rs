@@ -4,6 +4,7 @@ use super::explore::Action;
 use super::*;
 use crate::lease::describe_command;
 use crate::report::CheckedModel;
+use cryptorun_core::controller::directive::Want;
 
 impl CheckedModel for SinkModel {
     fn bounds(&self) -> String {
@@ -27,8 +28,8 @@ impl CheckedModel for SinkModel {
         )
     }
 
-    fn facts(&self) -> &Facts {
-        &self.facts
+    fn counters(&self) -> (&Facts, &Applier) {
+        (&self.facts, &self.applier)
     }
 
     fn required_facts(&self) -> Vec<Fact> {
@@ -44,10 +45,6 @@ impl CheckedModel for SinkModel {
         }
         facts.extend((b.crashes > 0 && b.turns > 1).then_some(Fact::Regrant));
         facts
-    }
-
-    fn applied_count(&self) -> usize {
-        self.applier.applied_count()
     }
 
     fn describe(&self, before: &State, action: &Action, after: &State) -> String {
@@ -107,8 +104,7 @@ impl SinkModel {
     }
 }
 
-fn describe_want(want: &cryptorun_core::controller::directive::Want) -> String {
-    use cryptorun_core::controller::directive::Want;
+fn describe_want(want: &Want) -> String {
     match want {
         Want::Idle => "idle".to_owned(),
         Want::Primary { token, .. } => format!("primary {token}"),

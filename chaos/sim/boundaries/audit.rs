@@ -1,11 +1,13 @@
 //! Checks that the audit log records the outcome of each promotion and its reason, and matches the promotion's record.
 
+use crate::invariants::Violation;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::promotion::{Outcome, Promotion, State, StepState};
+use cryptorun_core::model::users::Actor;
 
 /// Returns an error for the first promotion whose audit entries are missing or differ from its record.
-pub(super) fn check(machine: &Machine) -> Result<(), String> {
+pub(super) fn check(machine: &Machine) -> Result<(), Violation> {
     machine.promotions().values().try_for_each(|promotion| {
         let recorded = PromotionAudit::of(machine, promotion);
         recorded.check_against(promotion).map_err(|reason| {
@@ -35,7 +37,7 @@ impl<'a> PromotionAudit<'a> {
     }
 
     /// Returns the entry with this action, if any. Fails if there are several.
-    fn at_most_one(&self, action: &str) -> Result<Option<&'a AuditEntry>, String> {
+    fn at_most_one(&self, action: &str) -> Result<Option<&'a AuditEntry>, Violation> {
         match self.with_action(action)[..] {
             [] => Ok(None),
             [one] => Ok(Some(one)),
@@ -43,7 +45,7 @@ impl<'a> PromotionAudit<'a> {
         }
     }
 
-    fn check_against(&self, promotion: &Promotion) -> Result<(), String> {
+    fn check_against(&self, promotion: &Promotion) -> Result<(), Violation> {
         if self.at_most_one("request")?.is_none_or(|asked| asked.actor != promotion.requester) {
             return Err("the requester is not recorded".to_owned());
         }
@@ -63,25 +65,26 @@ impl<'a> PromotionAudit<'a> {
         self.check_outcome(promotion)
     }
 
-    fn check_approvals(&self, promotion: &Promotion) -> Result<(), String> {
+    fn check_approvals(&self, promotion: &Promotion) -> Result<(), Violation> {
         let approved = self.with_action("approve");
         for (person, approval) in &promotion.approvals {
-            let person = cryptorun_core::model::users::Actor::Person(person.clone());
+            let person = Actor::Person(person.clone());
             let recorded = approved.iter().any(|e| e.actor == person && e.at == approval.at);
             if !recorded && person != promotion.requester {
                 return Err(format!("{person}'s approval is not recorded"));
             }
         }
-        let own = promotion.approvals.keys().filter(|person| {
-            promotion.requester == cryptorun_core::model::users::Actor::Person((*person).clone())
-        });
+        let own = promotion
+            .approvals
+            .keys()
+            .filter(|it| promotion.requester == Actor::Person((*it).clone()));
         match approved.len() + own.count() == promotion.approvals.len() {
             true => Ok(()),
             false => Err("more approvals are recorded than there are".to_owned()),
         }
     }
 
-    fn check_outcome(&self, promotion: &Promotion) -> Result<(), String> {
+    fn check_outcome(&self, promotion: &Promotion) -> Result<(), Violation> {
         let ends: Vec<_> =
             self.0.iter().filter(|entry| Outcome::NAMES.contains(&entry.action.as_str())).collect();
         let State::Ended(outcome) = &promotion.state else {

@@ -1,6 +1,7 @@
 //! Checks that a finished promotion leaves no partial state in the scope or its sinks.
 
 use crate::cluster::{Cluster, region, warm};
+use crate::invariants::Violation;
 use crate::network::WORKER;
 use crate::world::World;
 use cryptorun_core::machine::Machine;
@@ -16,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Checks that the warm scope is either held under the newest token, or vacant because its assigned region has no
 /// worker.
-pub(super) fn check_scope(machine: &Machine) -> Result<(), String> {
+pub(super) fn check_scope(machine: &Machine) -> Result<(), Violation> {
     let Some(scope) = machine.scopes().get(&warm()) else { return Err("no scope".to_owned()) };
     if let Some(reservation) = &scope.reservation {
         return Err(format!("{} is still reserved: {reservation:?}", reservation.token));
@@ -39,7 +40,7 @@ pub(super) fn check_scope(machine: &Machine) -> Result<(), String> {
 }
 
 /// Checks that every completed switchover continues exactly at the record where the old holder stopped.
-fn check_lossless_switchovers(machine: &Machine) -> Result<(), String> {
+fn check_lossless_switchovers(machine: &Machine) -> Result<(), Violation> {
     let mut done = machine.promotions().values().filter(|promotion| {
         promotion.kind == Kind::Switchover && promotion.state == State::Ended(Outcome::Done)
     });
@@ -50,7 +51,7 @@ fn check_lossless_switchovers(machine: &Machine) -> Result<(), String> {
 }
 
 /// Checks that the scope's current epoch has the highest token and belongs to the assigned region.
-fn check_epoch(scope: &Scope) -> Result<(), String> {
+fn check_epoch(scope: &Scope) -> Result<(), Violation> {
     let epoch = scope.epoch().filter(|epoch| epoch.token == scope.highest);
     match epoch {
         Some(epoch) if epoch.region == scope.assigned => Ok(()),
@@ -59,7 +60,7 @@ fn check_epoch(scope: &Scope) -> Result<(), String> {
 }
 
 /// Checks that the audit log explains the vacancy: a `vacant` entry with a reason follows the scope's last `grant`.
-fn check_vacancy_reason(machine: &Machine) -> Result<(), String> {
+fn check_vacancy_reason(machine: &Machine) -> Result<(), Violation> {
     let name = warm().to_string();
     let about = machine.audit().values().rev();
     let last = about
@@ -74,27 +75,21 @@ fn check_vacancy_reason(machine: &Machine) -> Result<(), String> {
 /// Waits until one worker writes under the granted token, the others replicate it, and no sink is sealed or has another
 /// highest token. Records a violation on timeout.
 pub(super) async fn check_sinks(world: &World, cluster: &Cluster) {
-    let mut found = Ok(());
-    let mut waited = Duration::ZERO;
-    while waited < PROPAGATION_TIMEOUT {
-        found = verify_sinks(world, cluster);
-        if found.is_ok() {
-            return;
-        }
+    let deadline = world.now() + PROPAGATION_TIMEOUT;
+    while let Err(reason) = verify_sinks(world, cluster) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        waited += POLL_INTERVAL;
-    }
-    if let Err(why) = found {
-        world.violation(format!("nothing_half: {why}"));
+        if world.now() >= deadline {
+            return world.violation(format!("nothing_half: {reason}"));
+        }
     }
 }
 
-fn verify_sinks(world: &World, cluster: &Cluster) -> Result<(), String> {
+fn verify_sinks(world: &World, cluster: &Cluster) -> Result<(), Violation> {
     let leader = cluster.leader().ok_or("there is no leader")?;
     let (assigned, token) = leader.node.with_machine(|machine| {
         check_scope(machine)?;
         let scope = machine.scopes().get(&warm()).ok_or("no scope")?;
-        Ok::<(RegionName, Token), String>((scope.assigned.clone(), scope.highest))
+        Ok::<(RegionName, Token), Violation>((scope.assigned.clone(), scope.highest))
     })?;
     for worker in world.state().workers.values() {
         let (view, status) = (worker.sink.view(), worker.status.borrow().clone());

@@ -13,7 +13,8 @@ use cryptorun_control::log::{Committed, Proposal, ProposeError, ReplicatedLog};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::Actor;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use cryptorun_platform::lock;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -90,7 +91,7 @@ impl Trap {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn match_command(

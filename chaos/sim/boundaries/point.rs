@@ -1,6 +1,7 @@
 //! Enumerates the boundaries of each kind of promotion: the log entries at which its steps start and end.
 
 use crate::cluster::{REGIONS, warm};
+use crate::directed::{UnknownName, find_by_name};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::plan::{Plan, Step};
@@ -155,9 +156,8 @@ impl fmt::Display for Boundary {
 }
 
 impl FromStr for Boundary {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let found = all().into_iter().find(|boundary| boundary.to_string() == text);
-        found.ok_or_else(|| format!("no boundary '{text}'; one is switchover/seal.start/applied"))
+    type Err = UnknownName;
+    fn from_str(text: &str) -> Result<Self, UnknownName> {
+        find_by_name("boundary", text, all(), "; one is switchover/seal.start/applied")
     }
 }

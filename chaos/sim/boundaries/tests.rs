@@ -11,10 +11,8 @@ fn assert_boundaries_pass(seed: u64, names: &[&str]) {
         .filter(|boundary| names.iter().any(|name| boundary.to_string().contains(name)))
         .collect();
     for boundary in &few {
-        let outcome = run_seed(
-            seed,
-            Options { theme: Some(Theme::Boundary(*boundary)), ..Options::default() },
-        );
+        let theme = Some(Theme::Boundary(*boundary));
+        let outcome = run_seed(seed, Options { theme, ..Options::default() });
         assert!(outcome.violations.is_empty(), "{boundary} {seed}: {:?}", outcome.violations);
         table.add(&outcome.boundary.expect("a boundary run has a result"));
     }

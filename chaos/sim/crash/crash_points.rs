@@ -1,6 +1,6 @@
 //! Crashes a component at each disk operation of its workload, and checks each disk state that the crash can leave.
 
-use super::part::{Component, RecoveryError};
+use super::part::Component;
 use super::{CrashOptions, Report, catch_panics, run_cases};
 use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
 
@@ -11,8 +11,7 @@ const PADDING_TEAR_STEP: usize = 4096;
 
 pub fn test_crashes<P: Component>(part: &P, options: CrashOptions) -> Report {
     let whole = SimDisk::new();
-    let dry_run = catch_panics(|| Ok(part.run(&whole)));
-    if let Err(reason) = dry_run {
+    if let Err(reason) = catch_panics(|| part.run(&whole)) {
         let mut report = Report::default();
         report.failed(format!("{}: the workload failed without a fault: {reason}", part.name()));
         return report;
@@ -20,14 +19,12 @@ pub fn test_crashes<P: Component>(part: &P, options: CrashOptions) -> Report {
     run_cases(whole.changes() + 1, options, |after, report| {
         let disk = SimDisk::new();
         disk.fail_after(after, DiskFault::Io);
-        let expected = match catch_panics(|| Ok(part.run(&disk))) {
+        let expected = match catch_panics(|| part.run(&disk)) {
             Ok(expected) => expected,
             Err(reason) => {
-                report.failed(format!(
-                    "{}: a disk that breaks at change {after}: {reason}",
-                    part.name()
-                ));
-                return;
+                let name = part.name();
+                return report
+                    .failed(format!("{name}: a disk that breaks at change {after}: {reason}"));
             }
         };
         let place = place(part.name(), &disk);
@@ -35,11 +32,9 @@ pub fn test_crashes<P: Component>(part: &P, options: CrashOptions) -> Report {
             let left = disk.copy();
             left.crash(keep);
             report.count(&place, "crash");
-            let checked = catch_panics(|| Ok(part.check(&left.restarted(), &expected)));
-            let wrong = match checked {
+            let wrong = match catch_panics(|| part.check(&left.restarted(), &expected)) {
                 Ok(Ok(())) => continue,
-                Ok(Err(RecoveryError::Refused(reason))) => format!("start refused: {reason}"),
-                Ok(Err(RecoveryError::Lost(reason))) => reason,
+                Ok(Err(error)) => error.to_string(),
                 Err(reason) => reason,
             };
             report.failed(format!("{place}: change {after}, {keep:?}: {wrong}"));

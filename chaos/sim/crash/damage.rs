@@ -14,10 +14,8 @@ const MIDDLE_STRIDE: usize = 61;
 
 pub fn test_damage<P: Component>(part: &P, options: CrashOptions) -> Report {
     let disk = SimDisk::new();
-    let expected = match catch_panics(|| Ok(part.run(&disk))) {
-        Ok(expected) => expected,
-        Err(_) => return Report::default(), // The crash tests report this failure.
-    };
+    // The crash tests report a workload that panics.
+    let Ok(expected) = catch_panics(|| part.run(&disk)) else { return Report::default() };
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
     let damages = damages(&disk);
@@ -31,7 +29,7 @@ pub fn test_damage<P: Component>(part: &P, options: CrashOptions) -> Report {
         let folder = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
         report.count(&format!("{}/{}", part.name(), folder.unwrap_or("")), "damage");
         let shown = format!("{}: {path:?}, {damage:?}", part.name());
-        match catch_panics(|| Ok(part.check(&disk, &expected))) {
+        match catch_panics(|| part.check(&disk, &expected)) {
             Ok(Ok(())) => {}
             // The error must name the damaged file or its directory.
             Ok(Err(RecoveryError::Refused(reason))) if mentions_path(&reason, path) => {
@@ -40,8 +38,9 @@ pub fn test_damage<P: Component>(part: &P, options: CrashOptions) -> Report {
             Ok(Err(RecoveryError::Refused(reason))) => {
                 report.failed(format!("{shown}: refused, but: {reason}"))
             }
-            Ok(Err(RecoveryError::Lost(reason))) => report.failed(format!("{shown}: {reason}")),
-            Err(reason) => report.failed(format!("{shown}: {reason}")),
+            Ok(Err(RecoveryError::Lost(reason))) | Err(reason) => {
+                report.failed(format!("{shown}: {reason}"))
+            }
         }
     })
 }

@@ -1,19 +1,19 @@
 //! Crash test of the worker's event log: appended events stay readable until a consumer acknowledges them, and the
 //! feeds' resume points survive.
 
-use super::part::{Component, RecoveryError, block_on_paused, format_error_chain};
+use super::part::{Component, RecoveryError, block_on_paused};
+use crate::market::busiest_source;
+use crate::spawn::task_writer;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};
-use cryptorun_platform::segments::{Owner, WriterMode};
-use cryptorun_platform::spawn::TokioSpawn;
+use cryptorun_platform::segments::Owner;
 use cryptorun_worker::ingest::feed::{FeedEvent, FeedGap, Via};
-use cryptorun_worker::ingest::model::{IdRange, Side, Source, Symbol, Trade, VenueId};
+use cryptorun_worker::ingest::model::{IdRange, Side, Trade, VenueId};
 use cryptorun_worker::storage::event_log::{
-    Consumer, EventLog, EventLogError, EventLogSettings, LoggedEvent, MakeDriver,
+    Consumer, EventLog, EventLogError, EventLogSettings, LoggedEvent,
 };
 use std::sync::Arc;
-use std::time::Duration;
 
 const CONSUMER: &str = "warm/global";
 const ROUNDS: u64 = 14;
@@ -39,9 +39,7 @@ impl Component for WorkerEventLog {
 
     fn run(&self, disk: &SimDisk) -> EventLogProgress {
         let mut expected = EventLogProgress::default();
-        block_on_paused(async {
-            drop(run(disk, &mut expected).await);
-        });
+        drop(block_on_paused(run(disk, &mut expected)));
         expected
     }
 
@@ -66,8 +64,8 @@ async fn run(disk: &SimDisk, expected: &mut EventLogProgress) -> Result<(), Even
         let mut events: Vec<FeedEvent> = ids.clone().map(trade).collect();
         if round % 4 == 1 {
             let gap = FeedGap::Trades(IdRange { first: ids.start, last: ids.start });
-            events.push(FeedEvent::GapOpened { source: source(), gap });
-            events.push(FeedEvent::Watermark { source: source(), at_us: ids.start });
+            events.push(FeedEvent::GapOpened { source: busiest_source(), gap });
+            events.push(FeedEvent::Watermark { source: busiest_source(), at_us: ids.start });
         }
         expected.sent = ids.end;
         event_log.append(&events).await?;
@@ -92,11 +90,9 @@ async fn run(disk: &SimDisk, expected: &mut EventLogProgress) -> Result<(), Even
 /// Reopens the event log, checks its content and appends one trade. Returns the resulting number of trades.
 async fn check(disk: &SimDisk, expected: &EventLogProgress) -> Result<u64, RecoveryError> {
     let lost = |what: String| Err(RecoveryError::Lost(what));
-    let event_log =
-        open(disk).map_err(|error| RecoveryError::Refused(format_error_chain(&error)))?;
-    let failed = |error: EventLogError| RecoveryError::Lost(format_error_chain(&error));
-    let mut consumer = event_log.consumer(CONSUMER).map_err(failed)?;
-    let found = read(&mut consumer).map_err(failed)?;
+    let event_log = open(disk).map_err(RecoveryError::refused)?;
+    let mut consumer = event_log.consumer(CONSUMER).map_err(RecoveryError::lost)?;
+    let found = read(&mut consumer).map_err(RecoveryError::lost)?;
     super::part::ensure_undamaged(event_log.findings())?;
     let first = found.first().copied().unwrap_or(expected.acknowledged);
     let dense = found.iter().copied().eq(first..first + found.len() as u64);
@@ -110,13 +106,11 @@ async fn check(disk: &SimDisk, expected: &EventLogProgress) -> Result<u64, Recov
     let resume = event_log.resume_points(VenueId::Kraken);
     let last = resume.values().next().map(|resume| resume.last.id + 1);
     if expected.appended > 0 && last.is_none_or(|last| last < expected.appended) {
-        return lost(format!(
-            "the feed goes on behind {last:?}, {} were appended",
-            expected.appended
-        ));
+        let appended = expected.appended;
+        return lost(format!("the feed goes on behind {last:?}, {appended} were appended"));
     }
-    event_log.append(&[trade(end)]).await.map_err(failed)?;
-    let now = read(&mut consumer).map_err(failed)?;
+    event_log.append(&[trade(end)]).await.map_err(RecoveryError::lost)?;
+    let now = read(&mut consumer).map_err(RecoveryError::lost)?;
     if now != [end] {
         return lost(format!("a new trade {end} reads back as {now:?}"));
     }
@@ -143,33 +137,17 @@ fn trade_ids(logged: &[LoggedEvent]) -> Vec<u64> {
 }
 
 fn open(disk: &SimDisk) -> Result<EventLog, EventLogError> {
-    let driver: MakeDriver = Arc::new(|| WriterMode::Task {
-        spawn: Arc::new(TokioSpawn),
-        sync_delay: Arc::new(|| Duration::from_millis(1)),
-    });
     let settings = EventLogSettings {
         segment_bytes: 4096,
         ..EventLogSettings::new("queue", Owner::new(1, 2))
     };
-    EventLog::open(
-        Arc::new(ManualClock::new(WallTime(0))),
-        Arc::new(disk.clone()),
-        settings,
-        driver,
-    )
-}
-
-fn source() -> Source {
-    let symbol: Result<Symbol, _> = "BTC/USD".parse();
-    match symbol {
-        Ok(symbol) => Source { venue: VenueId::Kraken, symbol },
-        Err(_) => unreachable!("a symbol like any other"),
-    }
+    let clock = Arc::new(ManualClock::new(WallTime(0)));
+    EventLog::open(clock, Arc::new(disk.clone()), settings, Arc::new(task_writer))
 }
 
 fn trade(id: u64) -> FeedEvent {
     let trade = Trade {
-        source: source(),
+        source: busiest_source(),
         id,
         price: 1_000_000 + id.cast_signed(),
         qty: 1 + id.cast_signed(),

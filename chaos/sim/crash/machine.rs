@@ -4,7 +4,7 @@
 //! files, because sled cannot run on a simulated disk.
 
 use super::node::{NodeProgress, check, run_workload, start};
-use super::part::{RecoveryError, block_on_paused};
+use super::part::block_on_paused;
 use super::{Report, catch_panics};
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_raft::{MemoryStore, SledStore};
@@ -21,8 +21,8 @@ pub fn test_store_damage() -> Report {
 }
 
 fn try_store_damage(report: &mut Report) -> io::Result<()> {
-    let root = TempDir::new()?;
-    let good = root.0.join("good");
+    let root = tempfile::tempdir()?;
+    let good = root.path().join("good");
     let (disk, mut expected) = (SimDisk::new(), NodeProgress::default());
     block_on_paused(async {
         let store = SledStore::open(&good).map_err(io::Error::other)?;
@@ -33,33 +33,25 @@ fn try_store_damage(report: &mut Report) -> io::Result<()> {
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
     for (n, damage) in damage_cases(&good)?.into_iter().enumerate() {
-        let dir = root.0.join(format!("ruin-{n}"));
+        let dir = root.path().join(format!("damaged-{n}"));
         copy(&good, &dir)?;
         damage.apply(&dir)?;
         report.count("machine", "damage");
         let disk = disk.copy();
         let checked = catch_panics(|| {
             let store = SledStore::open(&dir).map_err(|error| error.to_string())?;
-            match block_on_paused(check(&disk, Arc::new(store), &expected)) {
-                Ok(()) => Ok(()),
-                Err(RecoveryError::Refused(reason)) => Err(format!("start refused: {reason}")),
-                Err(RecoveryError::Lost(reason)) => Err(reason),
-            }
+            block_on_paused(check(&disk, Arc::new(store), &expected)).map_err(|it| it.to_string())
         });
         // Ignore sled's own panics: the store catches them and starts empty.
-        match checked {
-            Err(reason) if !reason.starts_with("panic") => {
-                report.failed(format!("machine: {damage:?}: {reason}"));
-            }
-            _ => {}
+        if let Ok(Err(reason)) = checked {
+            report.failed(format!("machine: {damage:?}: {reason}"));
         }
         drop(std::fs::remove_dir_all(&dir));
     }
     // With an empty store, the node must rebuild its state from the log.
     report.count("machine", "crash");
-    let empty = catch_panics(|| {
-        Ok(block_on_paused(check(&disk, Arc::new(MemoryStore::default()), &expected)))
-    });
+    let store = Arc::new(MemoryStore::default());
+    let empty = catch_panics(|| block_on_paused(check(&disk, store, &expected)));
     if empty != Ok(Ok(())) {
         report.failed(format!("machine: without a store: {empty:?}"));
     }
@@ -131,21 +123,4 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         std::fs::copy(from.join(&file), target)?;
     }
     Ok(())
-}
-
-/// A temporary directory that is removed on drop.
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn new() -> io::Result<Self> {
-        let dir = std::env::temp_dir().join(format!("cryptorun-crash-{}", std::process::id()));
-        std::fs::create_dir_all(&dir)?;
-        Ok(Self(dir))
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        drop(std::fs::remove_dir_all(&self.0));
-    }
 }

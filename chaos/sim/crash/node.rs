@@ -1,6 +1,6 @@
 //! Crash test of a single-node cluster: its Raft log, audit entries and snapshots, and their purging.
 
-use super::part::{Component, RecoveryError, block_on_paused, format_error_chain};
+use super::part::{Component, RecoveryError, block_on_paused};
 use cryptorun_core::model::audit;
 use cryptorun_core::model::command::{Command, Found, OpenSession};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits};
@@ -74,10 +74,7 @@ impl Component for ControlNode {
 /// Initializes a single-node cluster, opens sessions and shuts down. Returns early if the disk fails.
 pub async fn run_workload(node: &Node, expected: &mut NodeProgress) {
     let alone = BTreeMap::from([(ID, Member { disk: Some(node.disk()), ..member() })]);
-    if node.initialize(alone).await.is_err() {
-        return;
-    }
-    if !wait_for_leadership(node).await {
+    if node.initialize(alone).await.is_err() || !wait_for_leadership(node).await {
         return;
     }
     for number in 0..=SESSIONS {
@@ -110,9 +107,7 @@ pub async fn check(
     store: Arc<dyn StateStore>,
     expected: &NodeProgress,
 ) -> Result<(), RecoveryError> {
-    let node = start(disk, store)
-        .await
-        .map_err(|error| RecoveryError::Refused(format_error_chain(&error)))?;
+    let node = start(disk, store).await.map_err(RecoveryError::refused)?;
     let lost = |what: String| Err(RecoveryError::Lost(what));
     let Some(known) = expected.disk else { return Ok(()) };
     if node.disk() != known {
@@ -127,10 +122,7 @@ pub async fn check(
         return lost(format!("term {term} index {applied}, it had answered {index} in term {had}"));
     }
     let head = node.with_machine(|machine| machine.audit_head().end);
-    let first = node
-        .audit(1, usize::MAX)
-        .await
-        .map_err(|error| RecoveryError::Lost(format_error_chain(&error)))?;
+    let first = node.audit(1, usize::MAX).await.map_err(RecoveryError::lost)?;
     if let Err(seq) = audit::verify(Position::START, &first) {
         return lost(format!("audit entry {seq} does not fit the chain"));
     }

@@ -1,8 +1,8 @@
 //! The interface between the crash tests and a component under test.
 
 use cryptorun_platform::disk::SimDisk;
+use cryptorun_platform::tls::error_chain;
 use cryptorun_worker::storage::findings::Findings;
-use std::future::Future;
 
 /// A component that persists data, with a workload and a recovery check.
 pub trait Component: Sync {
@@ -19,12 +19,24 @@ pub trait Component: Sync {
     fn check(&self, disk: &SimDisk, expected: &Self::Expected) -> Result<(), RecoveryError>;
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
     /// The component refused to start, or started without the damaged data, and gave this reason.
+    #[error("start refused: {0}")]
     Refused(String),
     /// The component started, but its state differs from the acknowledged one.
+    #[error("{0}")]
     Lost(String),
+}
+
+impl RecoveryError {
+    pub fn refused(error: impl std::error::Error) -> Self {
+        Self::Refused(error_chain(&error))
+    }
+
+    pub fn lost(error: impl std::error::Error) -> Self {
+        Self::Lost(error_chain(&error))
+    }
 }
 
 /// Fails with the damage that a worker's log has reported, if any. In production, other regions supply the damaged
@@ -35,18 +47,6 @@ pub fn ensure_undamaged(findings: &Findings) -> Result<(), RecoveryError> {
         true => Err(RecoveryError::Refused(result.cause().to_owned())),
         false => Ok(()),
     }
-}
-
-/// Formats an error and all of its sources on one line.
-pub fn format_error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        source = error.source();
-    }
-    text
 }
 
 /// Runs a future on a new runtime with paused time. Tasks that are still running when it completes are dropped.

@@ -7,6 +7,7 @@
 //! The test needs root, loop devices, mkfs.ext4, and python3 for the ioctl (this workspace has no unsafe code). If one
 //! is missing, the test reports it and is skipped.
 
+use crate::invariants::Violation;
 use cryptorun_platform::disk::{self, Disk, RealDisk, SyncMode};
 use cryptorun_platform::random::{Random, SeededRandom};
 use cryptorun_platform::segments::{Owner, SegmentRecord, SegmentedLog, Settings, WriterMode};
@@ -108,8 +109,7 @@ pub fn child(dir: &Path, direct: bool) -> io::Result<()> {
         let mut output_stream = io::stdout();
         for round in 1.. {
             for _ in 0..round % MAX_APPENDS_PER_SYNC {
-                let number = sent;
-                log.append(1, |body| encode_record(body, number), None);
+                log.append(1, |body| encode_record(body, sent), None);
                 sent += 1;
             }
             let mut body = Vec::new();
@@ -139,7 +139,7 @@ fn open(dir: &Path, sync: SyncMode) -> io::Result<(SegmentedLog, Vec<SegmentReco
     SegmentedLog::open(disk, "log", settings, WriterMode::Thread).map_err(io::Error::other)
 }
 
-fn read_back(dir: &Path, mode: SyncMode) -> Result<WriteProgress, String> {
+fn read_back(dir: &Path, mode: SyncMode) -> Result<WriteProgress, Violation> {
     let (log, records) = open(dir, mode).map_err(|error| format!("start refused: {error}"))?;
     let wrong = (0..).zip(&records).find(|(number, record)| {
         let mut body = Vec::new();

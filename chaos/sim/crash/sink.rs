@@ -1,6 +1,7 @@
 //! Crash test of a sink: its batch log, fence and forks, and the store that is rebuilt from the log.
 
-use super::part::{Component, RecoveryError, block_on_paused, format_error_chain};
+use super::part::{Component, RecoveryError, block_on_paused};
+use crate::spawn::task_writer;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
 use cryptorun_core::types::position::Position;
@@ -11,9 +12,8 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::{Owner, WriterMode};
+use cryptorun_platform::segments::Owner;
 use cryptorun_platform::spawn::TokioSpawn;
-use cryptorun_worker::ingest::model::{Source, Symbol, VenueId};
 use cryptorun_worker::storage::fenced_log::fence::{
     LeaseCheck, Sink, SinkConfig, SinkError, SinkOpenError,
 };
@@ -25,7 +25,6 @@ use cryptorun_worker::tiers::warm::candles::CandleStoreHandle;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 const REGION: &str = "us-east-1";
 /// Small, so that an epoch spans several segments.
@@ -89,10 +88,8 @@ async fn run(sink: &Sink, expected: &mut SinkProgress) -> Result<(), SinkError> 
         sink.acknowledge(expected.epochs.clone()).await?;
         expected.visible.push(write(sink, epoch, BatchKind::EpochStart, 0, always_valid()).await?);
         for minute in 0..4 {
-            let minute = epoch * 10 + minute;
-            expected
-                .visible
-                .push(write(sink, epoch, BatchKind::Data, minute, always_valid()).await?);
+            let written = write(sink, epoch, BatchKind::Data, epoch * 10 + minute, always_valid());
+            expected.visible.push(written.await?);
         }
         match write(sink, epoch, BatchKind::Data, 800 + epoch, valid_for_checks(1)).await {
             Err(SinkError::Late { .. }) => expected.forked += 1,
@@ -105,18 +102,14 @@ async fn run(sink: &Sink, expected: &mut SinkProgress) -> Result<(), SinkError> 
 
 async fn check(disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryError> {
     let lost = |what: String| Err(RecoveryError::Lost(what));
-    let (sink, candles) =
-        open(disk).map_err(|error| RecoveryError::Refused(format_error_chain(&error)))?;
+    let (sink, candles) = open(disk).map_err(RecoveryError::refused)?;
     super::part::ensure_undamaged(sink.findings())?;
-    let failed = |error: SinkError| RecoveryError::Lost(format_error_chain(&error));
     let view = sink.view();
     if view.highest_token < expected.highest {
-        return lost(format!(
-            "highest token {}, {} was sealed",
-            view.highest_token, expected.highest
-        ));
+        let (highest, sealed) = (view.highest_token, expected.highest);
+        return lost(format!("highest token {highest}, {sealed} was sealed"));
     }
-    let records = sink.read(Position::START, usize::MAX).await.map_err(failed)?;
+    let records = sink.read(Position::START, usize::MAX).await.map_err(RecoveryError::lost)?;
     let mut end = Position::START;
     let mut chain = Vec::new();
     for record in records.unwrap_or_default() {
@@ -138,7 +131,7 @@ async fn check(disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryEr
     }
     // A new seal must fence the previous holder, and the new holder must be able to write.
     let next = token(view.highest_token.epoch + 1);
-    sink.seal(next).await.map_err(failed)?;
+    sink.seal(next).await.map_err(RecoveryError::lost)?;
     if let Some(epoch) = next.epoch.checked_sub(1).filter(|epoch| *epoch > 0) {
         let old = write(&sink, epoch, BatchKind::Data, 700, always_valid()).await;
         if !matches!(old, Err(SinkError::Fenced { .. })) {
@@ -148,8 +141,10 @@ async fn check(disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryEr
     let mut epochs = expected.epochs.clone();
     let start = sink.view().end;
     epochs.push(epoch_of(next.epoch, start));
-    sink.acknowledge(epochs).await.map_err(failed)?;
-    write(&sink, next.epoch, BatchKind::EpochStart, 0, always_valid()).await.map_err(failed)?;
+    sink.acknowledge(epochs).await.map_err(RecoveryError::lost)?;
+    write(&sink, next.epoch, BatchKind::EpochStart, 0, always_valid())
+        .await
+        .map_err(RecoveryError::lost)?;
     Ok(())
 }
 
@@ -190,11 +185,7 @@ fn open(disk: &SimDisk) -> Result<(Sink, CandleStoreHandle), SinkOpenError> {
         owner: Owner([7; 16]),
         segment_bytes: SEGMENT_BYTES,
     };
-    let driver = WriterMode::Task {
-        spawn: Arc::new(TokioSpawn),
-        sync_delay: Arc::new(|| Duration::from_millis(1)),
-    };
-    let sink = Sink::open(&platform, place, &scope, &RegionName::from(REGION), driver)?;
+    let sink = Sink::open(&platform, place, &scope, &RegionName::from(REGION), task_writer())?;
     Ok((sink, candles))
 }
 
@@ -220,10 +211,8 @@ fn valid_for_checks(checks: u32) -> LeaseCheck {
 }
 
 fn row(minute: u64) -> Candle {
-    let symbol: Result<Symbol, _> = "BTC/USD".parse();
-    let Ok(symbol) = symbol else { unreachable!("a symbol like any other") };
     Candle {
-        source: Source { venue: VenueId::Kraken, symbol },
+        source: crate::market::busiest_source(),
         interval_us: 60_000_000,
         open_us: minute * 60_000_000,
         price_scale: 1,

@@ -1,10 +1,9 @@
 //! Injects the fault for each label, and defines the correct diagnosis for it.
 
-use super::{Label, region_name};
-use crate::cluster::{Cluster, NODES, warm};
+use super::Label;
+use crate::cluster::{Cluster, NODES, region, warm};
 use crate::directed::other_regions;
-use crate::nemesis::{freeze, thaw};
-use crate::network::{WORKER, addresses_of};
+use crate::network::WORKER;
 use crate::world::World;
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::types::region::RegionName;
@@ -16,14 +15,11 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct Fault {
     kind: FaultKind,
-    label: Label,
+    pub label: Label,
     /// The affected region, or one side of the affected link.
     region_id: u64,
     /// The region on the other side of the affected link.
     other_region_id: u64,
-    /// Parameters that depend on the kind: a sync delay, an error rate, a clock step and its sign, a number of regions,
-    /// or the two phases of a cycle. Times are in milliseconds.
-    params: (u64, u64),
 }
 
 /// The mechanism that produces a fault. Some labels have several.
@@ -42,13 +38,27 @@ enum FaultKind {
     WorkerCut,
     /// The worker's task that writes batches is frozen.
     Stall,
-    SlowSyncs,
-    Errors,
-    StepClock,
+    /// Each sync of the worker's disk takes this much longer.
+    SlowSyncs(Duration),
+    /// This share of the node's API responses are server errors.
+    Errors {
+        permille: u64,
+    },
+    StepClock {
+        by_ms: i64,
+    },
     /// The node is frozen repeatedly, as if starved of CPU time.
-    Starve,
-    CutVenue,
-    Flap,
+    Starve {
+        frozen: Duration,
+        running: Duration,
+    },
+    CutVenue {
+        regions: usize,
+    },
+    Flap {
+        up_ms: u64,
+        down_ms: u64,
+    },
     CutLink,
     CutOneWay,
 }
@@ -67,60 +77,40 @@ pub(super) fn add_noise(world: &Arc<World>) {
 
 impl Fault {
     pub fn random(world: &World, cluster: &Cluster, label: Label) -> Self {
-        let holder = cluster.leader().and_then(|leader| {
-            leader.node.with_machine(|machine| {
-                let assigned = machine.scopes().get(&warm()).map(|scope| scope.assigned.clone());
-                NODES
-                    .into_iter()
-                    .find(|region_id| assigned.as_ref() == Some(&region_name(*region_id)))
-            })
-        });
-        let holder = holder.unwrap_or(1);
+        let assigned = cluster.query_leader(|it| Some(it.scopes().get(&warm())?.assigned.clone()));
+        let is_assigned = |id: &u64| assigned == Some(Some(region(*id).into()));
+        let holder = NODES.into_iter().find(is_assigned).unwrap_or(1);
         let anywhere = 1 + world.random_below(3);
-        let (kind, region_id, params) = match label {
-            Label::Calm => (FaultKind::Nothing, anywhere, (0, 0)),
-            Label::RegionLost => (
-                *world.pick(&[FaultKind::CrashRegion, FaultKind::Freeze, FaultKind::Cut]),
-                anywhere,
-                (0, 0),
-            ),
-            Label::IsolatedSelf => (FaultKind::Cut, anywhere, (0, 0)),
-            Label::HolderLost => {
-                (*world.pick(&[FaultKind::WorkerDies, FaultKind::WorkerCut]), holder, (0, 0))
+        let random = |from, to| from + world.random_below(to - from);
+        let kind = match label {
+            Label::Calm => FaultKind::Nothing,
+            Label::RegionLost => {
+                *world.pick(&[FaultKind::CrashRegion, FaultKind::Freeze, FaultKind::Cut])
             }
-            Label::StalledWorker => (FaultKind::Stall, holder, (0, 0)),
-            Label::SlowDisk => {
-                (FaultKind::SlowSyncs, anywhere, (1200 + world.random_below(2000), 0))
+            Label::IsolatedSelf => FaultKind::Cut,
+            Label::HolderLost => *world.pick(&[FaultKind::WorkerDies, FaultKind::WorkerCut]),
+            Label::StalledWorker => FaultKind::Stall,
+            Label::SlowDisk => FaultKind::SlowSyncs(world.random_ms(1200, 3200)),
+            Label::ErrorsHigh => FaultKind::Errors { permille: random(80, 980) },
+            Label::ClockBad => FaultKind::StepClock {
+                by_ms: random(700, 8700).cast_signed() * world.pick(&[1, -1]),
+            },
+            Label::Overloaded => FaultKind::Starve {
+                frozen: world.random_ms(350, 650),
+                running: world.random_ms(150, 250),
+            },
+            Label::ProviderOutage => FaultKind::CutVenue { regions: *world.pick(&[2, 3]) },
+            Label::ProviderDegradedLocal => FaultKind::CutVenue { regions: 1 },
+            Label::Flapping => {
+                FaultKind::Flap { up_ms: random(3000, 7000), down_ms: random(3000, 7000) }
             }
-            Label::ErrorsHigh => (FaultKind::Errors, anywhere, (80 + world.random_below(900), 0)),
-            Label::ClockBad => (
-                FaultKind::StepClock,
-                anywhere,
-                (700 + world.random_below(8000), world.random_below(2)),
-            ),
-            Label::Overloaded => (
-                FaultKind::Starve,
-                anywhere,
-                (350 + world.random_below(300), 150 + world.random_below(100)),
-            ),
-            Label::ProviderOutage => {
-                (FaultKind::CutVenue, anywhere, (2 + world.random_below(2), 0))
-            }
-            Label::ProviderDegradedLocal => (FaultKind::CutVenue, anywhere, (1, 0)),
-            Label::Flapping => (
-                FaultKind::Flap,
-                anywhere,
-                (3000 + world.random_below(4000), 3000 + world.random_below(4000)),
-            ),
-            Label::LinkCut => (FaultKind::CutLink, anywhere, (0, 0)),
-            Label::OneWayLink => (FaultKind::CutOneWay, anywhere, (0, 0)),
+            Label::LinkCut => FaultKind::CutLink,
+            Label::OneWayLink => FaultKind::CutOneWay,
         };
+        let hits_holder = matches!(label, Label::HolderLost | Label::StalledWorker);
+        let region_id = if hits_holder { holder } else { anywhere };
         let other_region_id = *world.pick(&other_regions(region_id));
-        Self { kind, label, region_id, other_region_id, params }
-    }
-
-    pub fn label(&self) -> Label {
-        self.label
+        Self { kind, label, region_id, other_region_id }
     }
 
     /// Returns whether the fault takes out a whole region.
@@ -135,11 +125,7 @@ impl Fault {
 
     /// Returns whether `class` is the correct diagnosis of this fault, including its region, link or venue.
     pub fn matches_diagnosis(&self, class: Option<&Class>) -> bool {
-        let own = region_name(self.region_id);
-        let is_pair = |a: &RegionName, b: &RegionName| {
-            let pair = [region_name(self.region_id), region_name(self.other_region_id)];
-            a != b && pair.contains(a) && pair.contains(b)
-        };
+        let [own, other] = [self.region_id, self.other_region_id].map(region).map(RegionName::from);
         match (self.label, class) {
             (Label::Calm, None) | (Label::IsolatedSelf, Some(Class::IsolatedSelf)) => true,
             (Label::RegionLost, Some(Class::RegionLost { region }))
@@ -154,142 +140,91 @@ impl Fault {
             }
             (Label::ProviderOutage, Some(Class::ProviderOutage { venue })) => venue == VENUE,
             (Label::Flapping, Some(Class::Flapping { a, b }))
-            | (Label::LinkCut, Some(Class::LinkCut { a, b, .. })) => is_pair(a, b),
+            | (Label::LinkCut, Some(Class::LinkCut { a, b, .. })) => {
+                [(a, b), (b, a)].contains(&(&own, &other))
+            }
             (Label::OneWayLink, Some(Class::OneWayLink { from, to })) => {
-                *from == region_name(self.region_id) && *to == region_name(self.other_region_id)
+                (from, to) == (&own, &other)
             }
             _ => false,
         }
     }
 
-    pub async fn begin(&mut self, cluster: &mut Cluster) {
+    pub fn begin(&self, cluster: &mut Cluster) {
         let world = cluster.world.clone();
-        let (node, worker) = (self.region_id, WORKER + self.region_id);
+        let (node, worker, other) = (self.region_id, WORKER + self.region_id, self.other_region_id);
         match self.kind {
-            FaultKind::Nothing | FaultKind::Errors | FaultKind::Starve | FaultKind::Flap => {}
-            FaultKind::CrashRegion => {
-                cluster.crash_node(node, Keep::Everything);
-                cluster.crash_worker(node, Keep::Everything);
-            }
+            FaultKind::Nothing
+            | FaultKind::Errors { .. }
+            | FaultKind::Starve { .. }
+            | FaultKind::Flap { .. } => {}
+            FaultKind::CrashRegion => cluster.kill_region(node),
             FaultKind::Freeze => {
-                for end in [node, worker] {
-                    freeze(&world, end, FREEZE_DURATION);
-                }
+                world.freeze(node, FREEZE_DURATION);
+                world.freeze(worker, FREEZE_DURATION);
             }
-            FaultKind::Cut => {
-                let far: Vec<u64> =
-                    other_regions(node).into_iter().flat_map(addresses_of).collect();
-                world.state().network.cut_both(&addresses_of(node), &far, CUT_LABEL);
-            }
+            FaultKind::Cut => world.cut_region(node, CUT_LABEL),
             FaultKind::WorkerDies => cluster.crash_worker(node, Keep::Everything),
-            FaultKind::WorkerCut => world.state().network.cut_both(&[worker], &NODES, CUT_LABEL),
+            FaultKind::WorkerCut => world.cut(&[worker], &NODES, CUT_LABEL),
             FaultKind::Stall => {
-                if let Some(handle) = world.state().workers.get(&worker) {
-                    handle.tasks.freeze_one("scope");
-                }
+                world.worker(node).iter().for_each(|it| it.tasks.freeze_one("scope"))
             }
-            FaultKind::SlowSyncs => {
-                let more = Duration::from_millis(self.params.0);
-                world.state().slow_disks.insert(worker, (more, Duration::MAX));
+            FaultKind::SlowSyncs(delay) => {
+                world.state().slow_disks.insert(worker, (delay, Duration::MAX));
             }
-            FaultKind::StepClock => {
-                let by = i64::try_from(self.params.0).unwrap_or(0);
-                let by = if self.params.1 == 0 { by } else { -by };
-                if let Some(host) = cluster.nodes.get(&node) {
-                    host.clock.step_wall(by);
-                }
-                if let Some(host) = cluster.workers.get(&node) {
-                    host.clock.step_wall(by);
-                }
+            FaultKind::StepClock { by_ms } => {
+                cluster.clock(node).step_wall(by_ms);
+                cluster.clock(worker).step_wall(by_ms);
             }
-            FaultKind::CutVenue => {
-                let all = [
-                    self.region_id,
-                    self.other_region_id,
-                    6 - self.region_id - self.other_region_id,
-                ];
-                let many = usize::try_from(self.params.0).unwrap_or(1);
-                world.state().venue.disconnected_regions.extend(&all[..many.min(all.len())]);
+            FaultKind::CutVenue { regions } => {
+                let all = [node, other, 6 - node - other];
+                world.state().venue.disconnected_regions.extend(&all[..regions]);
             }
-            FaultKind::CutLink => {
-                world.state().network.cut_both(
-                    &addresses_of(node),
-                    &addresses_of(self.other_region_id),
-                    CUT_LABEL,
-                );
-            }
-            FaultKind::CutOneWay => {
-                world.state().network.cut(
-                    &addresses_of(node),
-                    &addresses_of(self.other_region_id),
-                    CUT_LABEL,
-                );
-            }
+            FaultKind::CutLink => world.cut_link(node, other, CUT_LABEL),
+            FaultKind::CutOneWay => world.cut_one_way(node, other, CUT_LABEL),
         }
     }
 
     /// Keeps the fault active for `span`, driving the kinds that need periodic action.
-    pub async fn sustain(&mut self, cluster: &mut Cluster, span: Duration) {
-        let world = cluster.world.clone();
+    pub async fn sustain(&self, world: &World, span: Duration) {
+        let (node, end) = (self.region_id, world.now() + span);
         match self.kind {
-            FaultKind::Starve => return self.starve(&world, span).await,
-            FaultKind::Flap => self.flap(&world),
-            FaultKind::Errors => self.record_api_errors(&world),
+            FaultKind::Starve { frozen, running } => {
+                while world.now() < end {
+                    world.freeze(node, frozen);
+                    tokio::time::sleep(frozen).await;
+                    world.thaw(node);
+                    tokio::time::sleep(running).await;
+                }
+                return;
+            }
+            FaultKind::Flap { up_ms, down_ms } => {
+                match world.now().as_millis() as u64 % (up_ms + down_ms) < down_ms {
+                    true => world.cut_link(node, self.other_region_id, CUT_LABEL),
+                    false => world.reconnect(CUT_LABEL),
+                }
+            }
+            // Count one second's API responses (twenty) in the node's metrics.
+            FaultKind::Errors { permille } => {
+                if let Some(handle) = world.node(node) {
+                    for n in 0..20 {
+                        let class = if n * 50 < permille { "5xx" } else { "2xx" };
+                        handle.metrics.api_answers_total.inc([class]);
+                    }
+                }
+            }
             _ => {}
         }
         tokio::time::sleep(span).await;
     }
 
-    async fn starve(&self, world: &World, span: Duration) {
-        let (still, moving) = self.params;
-        let end = world.now() + span;
-        while world.now() < end {
-            freeze(world, self.region_id, Duration::from_millis(still));
-            tokio::time::sleep(Duration::from_millis(still)).await;
-            thaw(world, self.region_id);
-            tokio::time::sleep(Duration::from_millis(moving)).await;
-        }
-    }
-
-    fn flap(&self, world: &World) {
-        let (on, off) = self.params;
-        let at = u64::try_from(world.now().as_millis()).unwrap_or(0) % (on + off);
-        let network = &mut world.state().network;
-        match at < off {
-            true => network.cut_both(
-                &addresses_of(self.region_id),
-                &addresses_of(self.other_region_id),
-                CUT_LABEL,
-            ),
-            false => network.reconnect(CUT_LABEL),
-        }
-    }
-
-    /// Counts one second's API responses (twenty) in the node's metrics, of which `params.0` permille are errors.
-    fn record_api_errors(&self, world: &World) {
-        let handle = world.state().nodes.get(&self.region_id).cloned();
-        let Some(handle) = handle else { return };
-        for n in 0..20 {
-            let class = if n * 50 < self.params.0 { "5xx" } else { "2xx" };
-            handle.metrics.api_answers_total.inc([class]);
-        }
-    }
-
     /// Thaws frozen tasks, which the general healing at the end of a run does not do.
-    pub async fn end(&mut self, cluster: &mut Cluster) {
-        let world = cluster.world.clone();
-        match self.kind {
-            FaultKind::Freeze => {
-                for end in [self.region_id, WORKER + self.region_id] {
-                    thaw(&world, end);
-                }
-            }
-            FaultKind::Stall => {
-                if let Some(handle) = world.state().workers.get(&(WORKER + self.region_id)) {
-                    handle.tasks.thaw();
-                }
-            }
-            _ => {}
+    pub fn end(&self, world: &World) {
+        if self.kind == FaultKind::Freeze {
+            world.thaw(self.region_id);
+            world.thaw(WORKER + self.region_id);
+        } else if let (FaultKind::Stall, Some(worker)) = (self.kind, world.worker(self.region_id)) {
+            worker.tasks.thaw();
         }
     }
 }

@@ -1,10 +1,9 @@
 //! Invariant: an acknowledged command is never lost or changed. Every node applies it at the index that the client was
 //! given.
 
-use super::{Event, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::model::command::Entry;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct AnswersKept {
@@ -16,26 +15,17 @@ pub struct AnswersKept {
 }
 
 impl Invariant for AnswersKept {
-    fn name(&self) -> &'static str {
-        "answers_kept"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
-            Event::Applied { node, seen } => {
+            Event::Applied { node, seen, .. } => {
                 let entry = entry_of(seen).cloned();
                 let index = seen.log_id.index;
                 self.last_applied.insert(*node, index);
-                match self.applied.get(&index) {
-                    Some(known) if *known != entry => {
-                        Err(format!("index {index} was {known:?} and is {entry:?}"))
-                    }
-                    Some(_) => Ok(()),
-                    None => {
-                        self.applied.insert(index, entry);
-                        Ok(())
-                    }
+                let known = self.applied.entry(index).or_insert_with(|| entry.clone());
+                if *known != entry {
+                    return Err(format!("index {index} was {known:?} and is {entry:?}"));
                 }
+                Ok(())
             }
             Event::Installed { node, index, .. } => {
                 self.last_applied.insert(*node, *index);

@@ -1,25 +1,21 @@
 //! Invariant: every reservation, grant, request, approval and promotion outcome has an audit entry, and the audit hash
 //! chain is valid after every log entry.
 
-use super::{Event, FirstApply, Invariant};
+use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::verify;
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// The number of occurrences of each audit action.
 type Counts = BTreeMap<&'static str, u64>;
 
 #[derive(Default)]
 pub struct AuditChain {
-    first_apply: FirstApply,
     end: Position,
     previous_counts: Counts,
-    /// The number of audit entries seen, by action.
-    entry_counts: BTreeMap<String, u64>,
 }
 
 fn expected_counts(machine: &Machine) -> Counts {
@@ -49,15 +45,8 @@ fn expected_counts(machine: &Machine) -> Counts {
 }
 
 impl Invariant for AuditChain {
-    fn name(&self) -> &'static str {
-        "audit_chain"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
-        let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.first_apply.is_new(seen) {
-            return Ok(());
-        }
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let machine = seen.machine;
         let new: Vec<_> =
             machine.audit().range(self.end.seq + 1..).map(|(_, e)| e.clone()).collect();
@@ -65,9 +54,6 @@ impl Invariant for AuditChain {
         self.end = reached;
         if reached != machine.audit_head().end {
             return Err(format!("entries end at {reached}, the head says otherwise"));
-        }
-        for entry in &new {
-            *self.entry_counts.entry(entry.action.clone()).or_default() += 1;
         }
         let now = expected_counts(machine);
         if now == self.previous_counts {

@@ -1,26 +1,17 @@
 //! Invariant: a command with an idempotency key is executed once. A retry with the same key adds no audit entry.
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::model::record::RequestKey;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct CarriedOutOnce {
-    first_apply: FirstApply,
     seen_keys: BTreeSet<RequestKey>,
 }
 
 impl Invariant for CarriedOutOnce {
-    fn name(&self) -> &'static str {
-        "carried_out_once"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
-        let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.first_apply.is_new(seen) {
-            return Ok(());
-        }
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let Some(entry) = entry_of(seen) else { return Ok(()) };
         let Some(key) = &entry.request else { return Ok(()) };
         if self.seen_keys.insert(key.clone()) {

@@ -1,18 +1,17 @@
 //! Invariant: a fork merge accounts for every row of its forks, and merging the same forks again finds no missing
 //! trade.
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, FirstApply, Invariant, Violation, entry_of};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct Conservation {
-    first_apply: FirstApply,
+    first_entry: FirstApply,
     /// The number of rows in the forks of each merge order, by order id.
     rows_by_order: BTreeMap<u64, u64>,
     /// The order id, fork digest and token of each scope's last merge. The token matters because a later holder may
@@ -21,13 +20,9 @@ pub struct Conservation {
 }
 
 impl Invariant for Conservation {
-    fn name(&self) -> &'static str {
-        "conservation"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
-        let Some(entry) = entry_of(seen).filter(|_| self.first_apply.is_new(seen)) else {
+        let Some(entry) = entry_of(seen).filter(|_| self.first_entry.is_new(seen)) else {
             return Ok(());
         };
         let machine = seen.machine;

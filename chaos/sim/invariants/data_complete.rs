@@ -6,6 +6,7 @@
 //! waits for all workers to catch up.
 
 use crate::cluster::{cold, warm};
+use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US};
 use crate::reader::served::ServedCompleteness;
 use crate::reader::{Reader, SourceIds, Tables, minute};
@@ -14,8 +15,7 @@ use crate::world::World;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
 use cryptorun_worker::ingest::ids::IdSet;
-use cryptorun_worker::ingest::model::IdRange;
-use cryptorun_worker::ingest::model::Source;
+use cryptorun_worker::ingest::model::{IdRange, Source};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,19 +71,18 @@ async fn find_missing_data(
     world: &World,
     readers: &mut [Reader],
     until_us: u64,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Violation> {
     let mut samples = BTreeMap::new();
     for reader in readers {
-        let end = reader.worker.address;
-        samples
-            .insert(end, Sample::take(reader).await.map_err(|reason| format!("{end}: {reason}"))?);
+        let sample = Sample::take(reader).await;
+        let address = reader.worker.address;
+        samples.insert(address, sample.map_err(|reason| format!("{address}: {reason}"))?);
     }
     for source in market::sources() {
         let mut available = IdSet::new();
-        samples
-            .values()
-            .filter_map(|it| it.logged.get(&source))
-            .for_each(|ids| available.insert_all(ids));
+        for ids in samples.values().filter_map(|it| it.logged.get(&source)) {
+            available.insert_all(ids);
+        }
         let Some(first) = available.first() else {
             return Ok(Some(format!("no region has a trade of {source}")));
         };
@@ -115,7 +114,7 @@ struct Sample {
 impl Sample {
     /// Samples the worker atomically: the simulator runs blocking work in place, so no other task runs between these
     /// reads.
-    async fn take(reader: &mut Reader) -> Result<Self, String> {
+    async fn take(reader: &mut Reader) -> Result<Self, Violation> {
         let coverage = reader.worker.shared.coverage.report().await;
         let (logged, counted) = (reader.event_log()?, reader.candles().await?);
         Ok(Self {

@@ -3,7 +3,7 @@
 //!
 //! Send times are observed on the network, not taken from the session client.
 
-use super::{Event, Invariant};
+use super::{Context, Event, Invariant, Violation};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -16,11 +16,7 @@ pub struct DeadlinesHonest {
 }
 
 impl Invariant for DeadlinesHonest {
-    fn name(&self) -> &'static str {
-        "deadlines_honest"
-    }
-
-    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
             Event::Applied { seen, .. } if self.holder_span.is_none() => {
                 let timing = seen.machine.timing();
@@ -30,7 +26,7 @@ impl Invariant for DeadlinesHonest {
             Event::RenewalSent { worker, session, seq } => {
                 let known = self.sent.get(worker);
                 if known.is_none_or(|(of, n, _)| of != session || n < seq) {
-                    self.sent.insert(*worker, ((*session).to_owned(), *seq, now));
+                    self.sent.insert(*worker, ((*session).to_owned(), *seq, context.now));
                 }
                 Ok(())
             }

@@ -1,30 +1,21 @@
 //! Invariant: a worker never returns to an older directive. The revision that it reports never decreases within a
 //! session.
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use crate::cluster::warm;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::session::SessionKey;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct DirectivesNewest {
-    first_apply: FirstApply,
     /// The sequence number and directive revision of each session's newest renewal.
     last_reported: BTreeMap<SessionKey, (u64, u64)>,
 }
 
 impl Invariant for DirectivesNewest {
-    fn name(&self) -> &'static str {
-        "directives_newest"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
-        let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.first_apply.is_new(seen) {
-            return Ok(());
-        }
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let Some(Command::Renew(renew)) = entry_of(seen).map(|entry| &entry.command) else {
             return Ok(());
         };

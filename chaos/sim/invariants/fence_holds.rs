@@ -1,18 +1,15 @@
 //! Invariant: a sink's highest token never decreases, even across crashes. The end that a sink reports for a seal is
 //! final until the grant, except for the tail that the promotion's target fetches.
 
-use super::{Event, FirstApply, Invariant};
+use super::{Context, Event, Invariant, Violation};
 use crate::network::region_id_of;
-use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+#[derive(Default)]
 pub struct FenceHolds {
-    scope: ScopeId,
-    first_apply: FirstApply,
     highest: BTreeMap<u64, Token>,
     /// The token and end position of each sink's latest seal.
     sealed: BTreeMap<u64, (Token, Position)>,
@@ -22,26 +19,11 @@ pub struct FenceHolds {
     fetches: BTreeMap<(Token, RegionName), Position>,
 }
 
-impl FenceHolds {
-    pub fn new(scope: ScopeId) -> Self {
-        let (first_apply, highest, sealed, granted, fetches) = Default::default();
-        Self { scope, first_apply, highest, sealed, granted, fetches }
-    }
-}
-
 impl Invariant for FenceHolds {
-    fn name(&self) -> &'static str {
-        "fence_holds"
-    }
-
-    fn scope(&self) -> Option<&ScopeId> {
-        Some(&self.scope)
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
-            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
-                let Some(scope) = seen.machine.scopes().get(&self.scope) else { return Ok(()) };
+            Event::Applied { seen, is_first: true, .. } => {
+                let Some(scope) = seen.machine.scopes().get(context.scope) else { return Ok(()) };
                 self.granted = scope.epoch().map_or(Token::NONE, |epoch| epoch.token);
                 if let Some(r) = &scope.reservation {
                     self.fetches.insert((r.token, r.region.clone()), r.tail());
@@ -57,9 +39,9 @@ impl Invariant for FenceHolds {
             Event::Sink { worker, view, .. } => {
                 let known = self.highest.entry(*worker).or_insert(Token::NONE);
                 if view.highest_token < *known {
+                    let highest = view.highest_token;
                     return Err(format!(
-                        "{worker} forgot {known}: its highest token is {} now",
-                        view.highest_token
+                        "{worker} forgot {known}: its highest token is {highest} now"
                     ));
                 }
                 *known = view.highest_token;

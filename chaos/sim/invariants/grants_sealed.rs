@@ -1,18 +1,15 @@
 //! Invariant: before a grant, enough sinks reject lower tokens, and the new epoch starts no earlier than the end of any
 //! sink whose seal was counted. Seals are observed at the sinks, not taken from their reports.
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use crate::cluster::region;
 use crate::network::region_id_of;
-use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
+#[derive(Default)]
 pub struct GrantsSealed {
-    scope: ScopeId,
-    first_apply: FirstApply,
     /// Each sink's end position at the time it was sealed, by token and worker.
     sealed: BTreeMap<(Token, u64), Position>,
     /// Seals of a disk that was wiped since. Each counts until the new disk is sealed under the same token.
@@ -22,23 +19,8 @@ pub struct GrantsSealed {
     counted: (Token, BTreeSet<String>),
 }
 
-impl GrantsSealed {
-    pub fn new(scope: ScopeId) -> Self {
-        let (first_apply, sealed, wiped, granted, counted) = Default::default();
-        Self { scope, first_apply, sealed, wiped, granted, counted }
-    }
-}
-
 impl Invariant for GrantsSealed {
-    fn name(&self) -> &'static str {
-        "grants_sealed"
-    }
-
-    fn scope(&self) -> Option<&ScopeId> {
-        Some(&self.scope)
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
             Event::Sink { worker, view, .. } => {
                 if let Some(sealed) = view.sealed
@@ -56,8 +38,8 @@ impl Invariant for GrantsSealed {
                 self.wiped.extend(self.sealed.keys().filter(|(_, of)| of == worker));
                 Ok(())
             }
-            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
-                let Some(scope) = seen.machine.scopes().get(&self.scope) else { return Ok(()) };
+            Event::Applied { seen, is_first: true, .. } => {
+                let Some(scope) = seen.machine.scopes().get(context.scope) else { return Ok(()) };
                 let counted = std::mem::take(&mut self.counted);
                 if let Some(r) = &scope.reservation {
                     self.counted = (r.token, r.sealed.keys().map(ToString::to_string).collect());
@@ -79,10 +61,8 @@ impl Invariant for GrantsSealed {
                         epoch.token, epoch.region
                     ));
                 }
-                if !ends
-                    .iter()
-                    .any(|(worker, _)| region(region_id_of(*worker)) == epoch.region.as_str())
-                {
+                let is_candidate = |worker| region(region_id_of(worker)) == epoch.region.as_str();
+                if !ends.iter().any(|(worker, _)| is_candidate(*worker)) {
                     return Err(format!("{}: the candidate's own sink is not sealed", epoch.token));
                 }
                 // A seal that was reported too late is not counted, and that sink's extra records become a fork.

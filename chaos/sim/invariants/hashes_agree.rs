@@ -1,10 +1,9 @@
 //! Invariant: all nodes have the same state hash at each index, whether they applied the entries or installed a
 //! snapshot.
 
-use super::{Event, Invariant};
+use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::types::position::Hash;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct HashesAgree {
@@ -12,11 +11,7 @@ pub struct HashesAgree {
 }
 
 impl Invariant for HashesAgree {
-    fn name(&self) -> &'static str {
-        "hashes_agree"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let (node, index, hash) = match event {
             Event::Applied { node, seen } => (*node, seen.log_id.index, seen.hash),
             Event::Installed { node, index, hash } => (*node, *index, *hash),

@@ -1,50 +1,27 @@
 //! Invariant: a healthy holder keeps its lease when one link is cut, or when one node at a time is down. Checked only
 //! in runs that have no other faults.
 
-use super::{Event, FirstApply, Invariant};
-use cryptorun_core::model::scope::ScopeId;
+use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::types::token::Token;
-use std::time::Duration;
 
+#[derive(Default)]
 pub struct LeasesStay {
-    scope: ScopeId,
-    first_apply: FirstApply,
     first_token: Option<Token>,
 }
 
-impl LeasesStay {
-    pub fn new(scope: ScopeId) -> Self {
-        let (first_apply, first_token) = Default::default();
-        Self { scope, first_apply, first_token }
-    }
-}
-
 impl Invariant for LeasesStay {
-    fn name(&self) -> &'static str {
-        "leases_stay"
-    }
-
-    fn scope(&self) -> Option<&ScopeId> {
-        Some(&self.scope)
-    }
-
-    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
-        let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.first_apply.is_new(seen) {
-            return Ok(());
-        }
-        let Some(scope) = seen.machine.scopes().get(&self.scope) else { return Ok(()) };
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let now = context.now;
+        let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
+        let Some(scope) = seen.machine.scopes().get(context.scope) else { return Ok(()) };
         let lease = scope.lease.as_ref().map(|lease| lease.token);
-        match (self.first_token, lease) {
-            (None, token) => {
-                self.first_token = token;
-                Ok(())
-            }
-            (Some(first), now_held) if now_held != Some(first) => {
+        match self.first_token {
+            Some(first) if lease != Some(first) => {
                 self.first_token = None;
-                Err(format!("{first} became {now_held:?} at {now:?}"))
+                return Err(format!("{first} became {lease:?} at {now:?}"));
             }
-            _ => Ok(()),
+            _ => self.first_token = lease,
         }
+        Ok(())
     }
 }

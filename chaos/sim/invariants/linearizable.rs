@@ -5,18 +5,15 @@
 //! by its index, and a read returns the value as of its index. The second ([`wgl`]) searches for a valid order without
 //! using any index.
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use crate::cluster::REGISTERS;
-use crate::tally::Tally;
 use cryptorun_core::model::command::Command;
 use cryptorun_linearizability::history::{Operation, OperationKind};
 use cryptorun_linearizability::wgl::{self, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct Linearizable {
-    first_apply: FirstApply,
     /// Each register's values, by the index at which they took effect.
     values: [BTreeMap<u64, Option<String>>; 3],
     /// The value of every write entry, including retries, by index.
@@ -24,11 +21,10 @@ pub struct Linearizable {
     /// The values of the writes that clients saw rejected.
     denied: BTreeSet<String>,
     history: [Vec<Operation>; 3],
-    gave_up: u64,
 }
 
 impl Linearizable {
-    fn check_at_index(&self, operation: &Operation) -> Result<(), String> {
+    fn check_at_index(&self, operation: &Operation) -> Result<(), Violation> {
         let (Some(index), values) = (operation.index, &self.values[operation.register]) else {
             return Ok(());
         };
@@ -55,13 +51,9 @@ impl Linearizable {
 }
 
 impl Invariant for Linearizable {
-    fn name(&self) -> &'static str {
-        "linearizable"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
-            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
+            Event::Applied { seen, is_first: true, .. } => {
                 if let Some(Command::Pause(pause)) = entry_of(seen).map(|entry| &entry.command) {
                     self.writes.insert(seen.log_id.index, pause.reason.clone());
                 }
@@ -100,18 +92,12 @@ impl Invariant for Linearizable {
                         Verdict::NotLinearizable => {
                             return Err(format!("register {n}: no order explains {history:?}"));
                         }
-                        Verdict::GaveUp => self.gave_up += 1,
+                        Verdict::GaveUp => context.tally.add("checker_gave_up", 1),
                     }
                 }
                 Ok(())
             }
             _ => Ok(()),
-        }
-    }
-
-    fn flush_tally(&mut self, tally: &mut Tally) {
-        if self.gave_up > 0 {
-            tally.add("checker_gave_up", std::mem::take(&mut self.gave_up));
         }
     }
 }

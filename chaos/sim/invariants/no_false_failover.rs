@@ -2,10 +2,9 @@
 //! or, for an emergency, if the holder has written nothing for the whole detection time. The controller does not mark a
 //! region as lost if its holder renewed during the detection time.
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::model::command::{Command, SetLink};
 use cryptorun_core::model::promotion::Kind;
-use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::Link;
@@ -18,9 +17,8 @@ const SLACK: Duration = Duration::from_millis(500);
 /// A holder that cannot write tries again after this time.
 const WRITE_RETRY: Duration = Duration::from_secs(1);
 
+#[derive(Default)]
 pub struct NoFalseFailover {
-    scope: ScopeId,
-    first_apply: FirstApply,
     promotions: usize,
     /// The write deadline of each worker that holds the lease.
     deadlines: BTreeMap<u64, Duration>,
@@ -36,41 +34,29 @@ struct SinkEnd {
 }
 
 impl Invariant for NoFalseFailover {
-    fn name(&self) -> &'static str {
-        "no_false_failover"
-    }
-
-    fn scope(&self) -> Option<&ScopeId> {
-        Some(&self.scope)
-    }
-
-    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let now = context.now;
         match event {
             Event::Holds { worker, until, .. } => {
                 self.deadlines.insert(*worker, *until);
-                Ok(())
             }
             Event::Stopped { worker } | Event::Died { worker } => {
                 self.deadlines.remove(worker);
-                Ok(())
             }
             Event::DiskFails { address } => {
                 self.disks.insert(*address, None);
-                Ok(())
             }
             Event::DiskWorks { address } => {
                 self.disks.entry(*address).and_modify(|since| *since = since.or(Some(now)));
-                Ok(())
             }
             Event::Sink { worker, view, .. } => {
                 let first = || SinkEnd { at: view.end, changes: vec![now] };
-                let address = self.ends.entry(*worker).or_insert_with(first);
-                if std::mem::replace(&mut address.at, view.end) != view.end {
-                    address.changes.push(now);
+                let end = self.ends.entry(*worker).or_insert_with(first);
+                if std::mem::replace(&mut end.at, view.end) != view.end {
+                    end.changes.push(now);
                 }
-                Ok(())
             }
-            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
+            Event::Applied { seen, is_first: true, .. } => {
                 let count = seen.machine.promotions().len();
                 let grew = std::mem::replace(&mut self.promotions, count) < count;
                 let Some(entry) = entry_of(seen) else { return Ok(()) };
@@ -79,8 +65,8 @@ impl Invariant for NoFalseFailover {
                 }
                 let holder = self.deadlines.iter().find(|(_, until)| **until > now);
                 let Some((worker, until)) = holder else { return Ok(()) };
-                match &entry.command {
-                    Command::RequestPromotion(request) if request.scope != self.scope => Ok(()),
+                return match &entry.command {
+                    Command::RequestPromotion(request) if request.scope != *context.scope => Ok(()),
                     Command::RequestPromotion(request)
                         if request.kind == Kind::Emergency && self.is_idle(*worker, now, seen) =>
                     {
@@ -96,16 +82,12 @@ impl Invariant for NoFalseFailover {
                     )),
                     Command::SetLink(SetLink { region, link: Link::Isolated { .. } }) => {
                         let machine = seen.machine;
-                        let holds = machine
-                            .scopes()
-                            .get(&self.scope)
-                            .is_some_and(|scope| scope.assigned == *region);
-                        let span = machine
-                            .timing()
-                            .map_or(Duration::MAX, |t| t.holder_span().to_duration());
+                        let scope = machine.scopes().get(context.scope);
+                        let holds = scope.is_some_and(|scope| scope.assigned == *region);
+                        let span = machine.timing().map(|it| it.holder_span().to_duration());
                         let begun =
                             now.saturating_sub(machine.limits().detection.to_duration()) + SLACK;
-                        let renewed = until.saturating_sub(span);
+                        let renewed = until.saturating_sub(span.unwrap_or(Duration::MAX));
                         match holds && renewed > begun {
                             true => Err(format!(
                                 "{region} is called lost since {begun:?}; {worker} renewed at {renewed:?}"
@@ -114,19 +96,15 @@ impl Invariant for NoFalseFailover {
                         }
                     }
                     _ => Ok(()),
-                }
+                };
             }
-            _ => Ok(()),
+            _ => {}
         }
+        Ok(())
     }
 }
 
 impl NoFalseFailover {
-    pub fn new(scope: ScopeId) -> Self {
-        let (first_apply, promotions, deadlines, ends, disks) = Default::default();
-        Self { scope, first_apply, promotions, deadlines, ends, disks }
-    }
-
     /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to report it.
     fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let is_recent = |since| now < since + WRITE_RETRY + max_report_delay(seen);

@@ -5,9 +5,8 @@
 //! Workers' deadlines are converted from their own clocks to true time. If clock rates exceed the tolerance, deadlines
 //! may overlap, and only writes are checked ([`super::visible_once`]).
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use crate::cluster::timing;
-use crate::tally::Tally;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::scope::{Lease, ScopeId};
 use cryptorun_core::model::session::SessionKey;
@@ -19,15 +18,12 @@ use std::time::Duration;
 /// Allows for clocks being read at slightly different moments, and for rate changes during a lease.
 const SLACK: Duration = Duration::from_millis(45);
 
+#[derive(Default)]
 pub struct OneHolder {
-    scope: ScopeId,
-    drift_bounded: bool,
-    first_apply: FirstApply,
     deadlines: BTreeMap<u64, (Token, Duration)>,
     granted: Token,
     /// The token, holder and expiry of the lease, as of the previous entry.
-    leases: BTreeMap<ScopeId, (Token, SessionKey, LogTime)>,
-    min_gap: Option<Duration>,
+    lease: Option<(Token, SessionKey, LogTime)>,
     /// The last holder stopped and released its lease, so the next grant needs no guard interval.
     was_released: bool,
     /// The true time at which the cluster considers each token's lease expired, given the renewals so far.
@@ -35,20 +31,6 @@ pub struct OneHolder {
 }
 
 impl OneHolder {
-    pub fn new(scope: ScopeId, drift_bounded: bool) -> Self {
-        Self {
-            scope,
-            drift_bounded,
-            first_apply: FirstApply::default(),
-            deadlines: BTreeMap::new(),
-            granted: Token::NONE,
-            leases: BTreeMap::new(),
-            min_gap: None,
-            was_released: false,
-            expiries: BTreeMap::new(),
-        }
-    }
-
     /// Checks that a live lease is ended only by its own holder.
     fn check_lease_change(
         &mut self,
@@ -56,8 +38,8 @@ impl OneHolder {
         lease: Option<&Lease>,
         at: LogTime,
         command: &Command,
-    ) -> Result<(), String> {
-        let Some((token, holder, end)) = &self.leases.get(scope).cloned() else { return Ok(()) };
+    ) -> Result<(), Violation> {
+        let Some((token, holder, end)) = &self.lease else { return Ok(()) };
         let same = lease.is_some_and(|lease| lease.token == *token && lease.holder == *holder);
         if same {
             return Ok(());
@@ -76,7 +58,8 @@ impl OneHolder {
     }
 
     /// Checks that every earlier holder's deadline passed at least the guard interval before `token` is granted.
-    fn granted(&mut self, now: Duration, token: Token) -> Result<(), String> {
+    fn check_guard(&self, context: &mut Context<'_>, token: Token) -> Result<(), Violation> {
+        let now = context.now;
         let guard = timing().guard.to_duration();
         for (worker, (theirs, until)) in &self.deadlines {
             if *theirs >= token {
@@ -91,26 +74,19 @@ impl OneHolder {
                     "{token} is granted at {now:?}; {worker} may act under {theirs} until {until:?}"
                 ));
             }
-            self.min_gap = self.min_gap.min(gap).or(gap);
+            context.tally.record_min("gap_ms", gap.unwrap_or_default().as_millis() as u64);
         }
         Ok(())
     }
 }
 
 impl Invariant for OneHolder {
-    fn name(&self) -> &'static str {
-        "one_holder"
-    }
-
-    fn scope(&self) -> Option<&ScopeId> {
-        Some(&self.scope)
-    }
-
-    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let now = context.now;
         match event {
             Event::Holds { worker, token, until } => {
                 self.deadlines.insert(*worker, (*token, *until));
-                if !self.drift_bounded {
+                if !context.drift_bounded {
                     return Ok(());
                 }
                 if let Some(end) = self.expiries.get(token).filter(|end| *until > **end + SLACK) {
@@ -133,43 +109,31 @@ impl Invariant for OneHolder {
                 self.deadlines.retain(|who, (_, until)| who != worker || *until < now);
                 Ok(())
             }
-            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
+            Event::Applied { seen, is_first: true, .. } => {
                 let Some(entry) = entry_of(seen) else { return Ok(()) };
                 let at = seen.machine.now().log;
                 let mut wrong = Ok(());
-                if let Some(scope) = seen.machine.scopes().get(&self.scope) {
+                if let Some(scope) = seen.machine.scopes().get(context.scope) {
                     let lease = scope.lease.as_ref();
-                    if let Err(why) = self.check_lease_change(&scope.id, lease, at, &entry.command)
-                    {
-                        wrong = Err(why);
-                    }
-                    match (lease, seen.machine.lease_expires(scope)) {
-                        (Some(lease), Some(end)) => {
-                            let left = end.since(at).to_duration();
-                            let known = self.expiries.entry(lease.token).or_default();
-                            *known = (*known).max(now + left + left / 100);
-                            let held = (lease.token, lease.holder.clone(), end);
-                            self.leases.insert(scope.id.clone(), held);
-                        }
-                        _ => drop(self.leases.remove(&scope.id)),
+                    wrong = self.check_lease_change(&scope.id, lease, at, &entry.command);
+                    self.lease = None;
+                    if let (Some(lease), Some(end)) = (lease, seen.machine.lease_expires(scope)) {
+                        let left = end.since(at).to_duration();
+                        let known = self.expiries.entry(lease.token).or_default();
+                        *known = (*known).max(now + left + left / 100);
+                        self.lease = Some((lease.token, lease.holder.clone(), end));
                     }
                 }
-                let epoch = seen.machine.scopes().get(&self.scope).and_then(|s| s.epoch());
+                let epoch = seen.machine.scopes().get(context.scope).and_then(|s| s.epoch());
                 if let Some(token) = epoch.map(|epoch| epoch.token).filter(|t| *t > self.granted) {
                     self.granted = token;
-                    if self.drift_bounded {
-                        wrong = wrong.and(self.granted(now, token));
+                    if context.drift_bounded {
+                        wrong = wrong.and(self.check_guard(context, token));
                     }
                 }
                 wrong
             }
             _ => Ok(()),
-        }
-    }
-
-    fn flush_tally(&mut self, tally: &mut Tally) {
-        if let Some(gap) = self.min_gap.take() {
-            tally.record_min("gap_ms", u64::try_from(gap.as_millis()).unwrap_or(u64::MAX));
         }
     }
 }

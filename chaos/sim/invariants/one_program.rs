@@ -1,33 +1,24 @@
 //! Invariant: no two processes run an application's program under one token. While clock rates are within the
 //! tolerance, a token is granted only after every program with a lower one has exited or been killed at its deadline.
 
-use super::{Event, FirstApply, Invariant};
-use crate::tally::Tally;
-use cryptorun_core::model::scope::ScopeId;
+use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+#[derive(Default)]
 pub struct OneProgram {
-    scope: ScopeId,
-    drift_bounded: bool,
-    first_apply: FirstApply,
     granted: Token,
     /// Each running program's token, and when it is killed.
     running: BTreeMap<u64, (Token, Duration)>,
     owners: BTreeMap<Token, u64>,
-    moves: u64,
 }
 
 impl OneProgram {
-    pub fn new(scope: ScopeId, drift_bounded: bool) -> Self {
-        let (first_apply, granted, running, owners, moves) = Default::default();
-        Self { scope, drift_bounded, first_apply, granted, running, owners, moves }
-    }
-
-    fn check_no_stale_program(&self, now: Duration) -> Result<(), String> {
-        let is_stale = |(token, until): &(Token, Duration)| *token < self.granted && *until > now;
-        match self.running.iter().find(|(_, it)| self.drift_bounded && is_stale(it)) {
+    fn check_no_stale_program(&self, context: &Context<'_>) -> Result<(), Violation> {
+        let is_stale =
+            |(token, until): &(Token, Duration)| *token < self.granted && *until > context.now;
+        match self.running.iter().find(|(_, it)| context.drift_bounded && is_stale(it)) {
             Some((end, (token, _))) => {
                 Err(format!("{end} runs under {token}, but {} is granted", self.granted))
             }
@@ -37,23 +28,16 @@ impl OneProgram {
 }
 
 impl Invariant for OneProgram {
-    fn name(&self) -> &'static str {
-        "one_program"
-    }
-
-    fn scope(&self) -> Option<&ScopeId> {
-        Some(&self.scope)
-    }
-
-    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
             Event::ProgramRuns { worker, token, until } => {
                 self.running.insert(*worker, (*token, *until));
                 let last = self.owners.last_key_value();
-                self.moves +=
-                    u64::from(last.is_some_and(|(known, end)| known < token && end != worker));
+                if last.is_some_and(|(known, end)| known < token && end != worker) {
+                    context.tally.add("application_moved", 1);
+                }
                 match *self.owners.entry(*token).or_insert(*worker) {
-                    owner if owner == *worker => self.check_no_stale_program(now),
+                    owner if owner == *worker => self.check_no_stale_program(context),
                     owner => Err(format!("{worker} and {owner} both ran under {token}")),
                 }
             }
@@ -61,18 +45,13 @@ impl Invariant for OneProgram {
                 self.running.remove(worker);
                 Ok(())
             }
-            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
-                let epoch = seen.machine.scopes().get(&self.scope).and_then(|scope| scope.epoch());
+            Event::Applied { seen, is_first: true, .. } => {
+                let epoch =
+                    seen.machine.scopes().get(context.scope).and_then(|scope| scope.epoch());
                 self.granted = epoch.map_or(Token::NONE, |epoch| epoch.token);
-                self.check_no_stale_program(now)
+                self.check_no_stale_program(context)
             }
             _ => Ok(()),
-        }
-    }
-
-    fn flush_tally(&mut self, tally: &mut Tally) {
-        if self.moves > 0 {
-            tally.add("application_moved", std::mem::take(&mut self.moves));
         }
     }
 }

@@ -1,32 +1,23 @@
 //! Invariant: the controller requests no promotion for a scope that is paused or in `observe` mode. It requests
 //! switchovers only on behalf of users who approved them earlier, so a pause blocks them but the mode does not.
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::{Mode, Pause, ScopeId};
 use cryptorun_core::model::users::Actor;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct PausesRespected {
-    first_apply: FirstApply,
     promotions: usize,
     /// Each scope's pause and mode, as of the previous entry.
     pauses: BTreeMap<ScopeId, (Option<Pause>, Mode)>,
 }
 
 impl Invariant for PausesRespected {
-    fn name(&self) -> &'static str {
-        "pauses_respected"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
-        let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.first_apply.is_new(seen) {
-            return Ok(());
-        }
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let count = seen.machine.promotions().len();
         let grew = std::mem::replace(&mut self.promotions, count) < count;
         let mut wrong = Ok(());

@@ -4,7 +4,7 @@
 //! Approvals are counted from the log entries, not taken from the product's totals. The approval of a region drain
 //! covers each switchover that follows from it, and that of a scheduled switchover covers that switchover.
 
-use super::{Event, FirstApply, Invariant, entry_of};
+use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::drain::Drain;
@@ -16,7 +16,6 @@ use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::time::LogTime;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// The assignment version and target region that a user approved.
 struct ObservedApproval {
@@ -26,7 +25,6 @@ struct ObservedApproval {
 
 #[derive(Default)]
 pub struct PeopleAgree {
-    first_apply: FirstApply,
     approvals: BTreeMap<PromotionId, BTreeMap<OperatorId, ObservedApproval>>,
     opened: BTreeMap<PromotionId, (Actor, LogTime)>,
     used: BTreeMap<PromotionId, Token>,
@@ -53,7 +51,7 @@ impl PeopleAgree {
 
     /// Records the approvals that a promotion inherits from a drain or a scheduled switchover, and checks that each
     /// user approved that rule change.
-    fn inherit_approvals(&mut self, machine: &Machine, id: PromotionId) -> Result<(), String> {
+    fn inherit_approvals(&mut self, machine: &Machine, id: PromotionId) -> Result<(), Violation> {
         let Some(promotion) = machine.promotions().get(&id) else { return Ok(()) };
         for user in promotion.approvals.keys() {
             let signed = |rule: &RuleId| {
@@ -83,7 +81,7 @@ impl PeopleAgree {
         scope: &Scope,
         id: PromotionId,
         machine: &Machine,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         let version = self.versions.get(&scope.id).copied().unwrap_or(0);
         let requester = self.opened.get(&id).map(|(actor, _)| actor);
         if requester == Some(&Actor::Controller) && scope.mode == Mode::Auto {
@@ -127,15 +125,8 @@ impl PeopleAgree {
 }
 
 impl Invariant for PeopleAgree {
-    fn name(&self) -> &'static str {
-        "people_agree"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
-        let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.first_apply.is_new(seen) {
-            return Ok(());
-        }
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let (machine, mut wrong) = (seen.machine, Ok(()));
         let Some(entry) = entry_of(seen) else { return Ok(()) };
         match (&entry.command, &entry.actor) {

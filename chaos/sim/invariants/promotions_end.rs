@@ -1,16 +1,14 @@
 //! Invariant: every promotion ends exactly once, with an outcome that matches its progress (for example, `done` only
 //! after its grant and `rolled_back` only before). Steps complete in plan order and are never reverted.
 
-use super::{Event, FirstApply, Invariant};
+use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::model::command::{Cancel, Command, Deny};
 use cryptorun_core::model::promotion::{Outcome, Promotion, PromotionId, State, StepState};
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 #[derive(Default)]
 pub struct PromotionsEnd {
-    first_apply: FirstApply,
     /// The number of finished steps of each open promotion.
     open: BTreeMap<PromotionId, usize>,
     ended: BTreeMap<PromotionId, (Outcome, Option<Token>)>,
@@ -24,7 +22,7 @@ fn finished_steps(promotion: &Promotion) -> usize {
 }
 
 impl PromotionsEnd {
-    fn check_promotion(&mut self, promotion: &Promotion) -> Result<(), String> {
+    fn check_promotion(&mut self, promotion: &Promotion) -> Result<(), Violation> {
         let id = promotion.id;
         let over = finished_steps(promotion);
         let behind = promotion.steps[over..].iter().any(|record| {
@@ -55,13 +53,9 @@ impl PromotionsEnd {
 }
 
 impl Invariant for PromotionsEnd {
-    fn name(&self) -> &'static str {
-        "promotions_end"
-    }
-
-    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let machine = match event {
-            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => seen.machine,
+            Event::Applied { seen, is_first: true, .. } => seen.machine,
             Event::End { machine } => {
                 let open: Vec<_> =
                     machine.promotions().values().filter(|p| p.is_open()).map(|p| p.id).collect();

@@ -1,6 +1,6 @@
 //! Invariant: a linearizable read reflects every entry that was acknowledged before the read began.
 
-use super::{Event, Invariant};
+use super::{Context, Event, Invariant, Violation};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -10,15 +10,11 @@ pub struct ReadsFresh {
 }
 
 impl Invariant for ReadsFresh {
-    fn name(&self) -> &'static str {
-        "reads_fresh"
-    }
-
-    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
             Event::Acknowledged { committed, .. } => {
                 if self.acknowledged.last().is_none_or(|(_, index)| *index < committed.index) {
-                    self.acknowledged.push((now, committed.index));
+                    self.acknowledged.push((context.now, committed.index));
                 }
                 Ok(())
             }

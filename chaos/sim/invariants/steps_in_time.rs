@@ -3,7 +3,7 @@
 //! The leader gets time to react: a violation requires two later entries from it, stamped seconds apart, which must
 //! follow anything that it proposed about the overdue step.
 
-use super::{Event, FirstApply, Invariant};
+use super::{Context, Event, FirstApply, Invariant, Violation};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{PromotionId, State};
@@ -39,7 +39,7 @@ struct Overdue {
 
 #[derive(Default)]
 pub struct StepsInTime {
-    first_apply: FirstApply,
+    first_by_leader: FirstApply,
     /// The LogTime of the last entry that each node applied.
     applied: BTreeMap<u64, LogTime>,
     /// The current leader's node and term, the true time of its election, and its LogTime at that moment.
@@ -53,7 +53,7 @@ impl StepsInTime {
         now: Duration,
         machine: &Machine,
         stamp: LogTime,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         let Some((leader, won, base)) = self.current_leader else { return Ok(()) };
         // Estimate the leader's current LogTime, allowing for a clock that is 1% fast.
         let elapsed = u64::try_from((now - won).as_millis()).unwrap_or(u64::MAX);
@@ -86,23 +86,20 @@ impl StepsInTime {
 }
 
 impl Invariant for StepsInTime {
-    fn name(&self) -> &'static str {
-        "steps_in_time"
-    }
-
-    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let now = context.now;
         match event {
             Event::BecameLeader { node, term } => {
                 let base = self.applied.get(node).copied().unwrap_or_default();
                 self.current_leader = Some(((*node, *term), now, base));
                 Ok(())
             }
-            Event::Applied { node, seen } => {
+            Event::Applied { node, seen, .. } => {
                 self.applied.insert(*node, seen.machine.now().log);
                 let leads = self.current_leader.is_some_and(|((leader, term), ..)| {
                     leader == *node && term == seen.log_id.leader_id.term
                 });
-                match leads && self.first_apply.is_new(seen) {
+                match leads && self.first_by_leader.is_new(seen) {
                     true => self.check_deadlines(now, seen.machine, seen.machine.now().log),
                     false => Ok(()),
                 }

@@ -3,7 +3,7 @@
 //! Only time in which a leader could act counts. Between two entries, that is the smaller of the elapsed LogTime and
 //! true time: a leader without a quorum stamps entries that are committed later, all at once.
 
-use super::{Event, FirstApply, Invariant};
+use super::{Context, Event, Invariant, Violation};
 use crate::tally::Tally;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::{Scope, ScopeId};
@@ -18,21 +18,20 @@ const REACTION_TIME: Millis = Millis::secs(10);
 
 #[derive(Default)]
 pub struct VacanciesReported {
-    first_apply: FirstApply,
     /// The LogTime of the latest entry, and the true time at which it was first applied.
     latest: Option<(LogTime, Duration)>,
     /// The time for which each vacant scope has been overdue without a report.
     unreported: BTreeMap<ScopeId, Millis>,
-    reported: u64,
 }
 
 impl VacanciesReported {
     fn check_scope(
         &mut self,
         machine: &Machine,
+        tally: &mut Tally,
         scope: &Scope,
         passed: Millis,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         let now = machine.now().log;
         let is_vacant =
             scope.lease.is_none() && scope.reservation.is_none() && !scope.history.is_empty();
@@ -47,7 +46,7 @@ impl VacanciesReported {
         let is_overdue = vacant_for > machine.detection(&scope.id) && !is_planned;
         let is_reported = has_request || has_notice(machine, scope);
         if !is_overdue || is_reported {
-            self.reported += u64::from(is_overdue);
+            tally.add("vacancy_reported", u64::from(is_overdue));
             self.unreported.remove(&scope.id);
             return Ok(());
         }
@@ -73,29 +72,15 @@ fn has_notice(machine: &Machine, scope: &Scope) -> bool {
 }
 
 impl Invariant for VacanciesReported {
-    fn name(&self) -> &'static str {
-        "vacancies_reported"
-    }
-
-    fn observe(&mut self, at: Duration, event: &Event<'_>) -> Result<(), String> {
-        match event {
-            Event::Applied { seen, .. }
-                if self.first_apply.is_new(seen)
-                    && seen.machine.has_cluster_version(LIVENESS_SINCE) =>
-            {
-                let (machine, now) = (seen.machine, seen.machine.now().log);
-                let (log_before, at_before) = self.latest.replace((now, at)).unwrap_or((now, at));
-                let passed = now.since(log_before).min(Millis::from(at - at_before));
-                machine
-                    .scopes()
-                    .values()
-                    .try_for_each(|scope| self.check_scope(machine, scope, passed))
-            }
-            _ => Ok(()),
+    fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
+        let (machine, now, at) = (seen.machine, seen.machine.now().log, context.now);
+        if !machine.has_cluster_version(LIVENESS_SINCE) {
+            return Ok(());
         }
-    }
-
-    fn flush_tally(&mut self, tally: &mut Tally) {
-        tally.add("vacancy_reported", std::mem::take(&mut self.reported));
+        let (log_before, at_before) = self.latest.replace((now, at)).unwrap_or((now, at));
+        let passed = now.since(log_before).min(Millis::from(at - at_before));
+        let mut scopes = machine.scopes().values();
+        scopes.try_for_each(|scope| self.check_scope(machine, context.tally, scope, passed))
     }
 }

@@ -24,7 +24,7 @@ impl Nemesis {
         let region_id = *world.pick(&NODES);
         world.trace(format_args!("w{region_id} joins late"));
         world.tally("late_joiner");
-        self.schedule(world.random_ms(10_000, 50_000), Undo::StartWorker(region_id));
+        self.schedule_in(10_000, 50_000, Undo::Start(WORKER + region_id));
         Some(region_id)
     }
 
@@ -50,12 +50,12 @@ impl Nemesis {
     /// Replaces one worker's disk with an empty one, once in a run: two lost disks can hold the only copies of a
     /// committed record.
     fn wipe_disk(&mut self, cluster: &mut Cluster) {
-        if cluster.workers.values().any(|host| host.disks_lost > 0) {
+        if cluster.has_lost_a_disk() {
             return;
         }
         let region_id = self.pick_target(self.world.pick(&[warm(), cold()]));
         cluster.wipe_worker(region_id);
-        self.schedule(self.world.random_ms(200, 9000), Undo::StartWorker(region_id));
+        self.schedule_in(200, 9000, Undo::Start(WORKER + region_id));
     }
 
     /// Restarts a worker without one symbol in one or both of its scopes, until an operator corrects that.
@@ -74,8 +74,8 @@ impl Nemesis {
         world.tally("symbol_omitted");
         host.omitted = scopes.iter().map(|scope| (scope.clone(), source.clone())).collect();
         cluster.crash_worker(region_id, Keep::Everything);
-        self.schedule(world.random_ms(50, 1000), Undo::StartWorker(region_id));
-        self.schedule(world.random_ms(10_000, 40_000), Undo::Symbols(region_id));
+        self.schedule_in(50, 1000, Undo::Start(WORKER + region_id));
+        self.schedule_in(10_000, 40_000, Undo::Symbols(region_id));
     }
 
     /// Flips one bit of a table file of which both other regions have an intact copy, so that one copy survives a
@@ -89,10 +89,9 @@ impl Nemesis {
         let (worker, table) =
             (world.pick(&workers), *world.pick(&[trades::TABLE, trades::TABLE, candles::TABLE]));
         let mut files = live_files(&world, worker, table).ok().flatten().unwrap_or_default();
+        let is_intact = |bytes: Vec<u8>, hash| Hash::of(&bytes) == hash;
         files.retain(|path, file| {
-            workers
-                .iter()
-                .all(|it| it.disk.read(path).is_ok_and(|bytes| Hash::of(&bytes) == file.hash))
+            workers.iter().all(|it| it.disk.read(path).is_ok_and(|it| is_intact(it, file.hash)))
         });
         let files: Vec<_> = files.into_iter().collect();
         if files.is_empty() {
@@ -102,11 +101,8 @@ impl Nemesis {
         let (byte, bit) =
             (usize::try_from(world.random_below(file.bytes)).unwrap_or(0), world.random_below(8));
         if worker.disk.corrupt(path, |bytes| bytes[byte] ^= 1 << bit).is_ok() {
-            world.trace(format_args!(
-                "disk of {} flips a bit of {}",
-                worker.address,
-                path.display()
-            ));
+            let (address, shown) = (worker.address, path.display());
+            world.trace(format_args!("disk of {address} flips a bit of {shown}"));
             world.tally("bit_flip");
             world.state().damaged_files.insert((worker.address, path.clone()));
         }
@@ -120,13 +116,13 @@ impl Nemesis {
         world.trace(format_args!("wall clock of {} by {by_ms} ms", WORKER + region_id));
         world.tally("clock_jump");
         host.clock.step_wall(by_ms);
-        self.schedule(world.random_ms(4000, 20_000), Undo::WallClock(WORKER + region_id));
+        self.schedule_in(4000, 20_000, Undo::WallClock(WORKER + region_id));
     }
 
     fn stop_history(&mut self) {
         self.world.trace(format_args!("the venue's history is down"));
         self.world.state().venue.is_history_down = true;
-        self.schedule(self.world.random_ms(5000, 40_000), Undo::History);
+        self.schedule_in(5000, 40_000, Undo::History);
     }
 
     /// Stops the trades on every region's stream, while the connections' time goes on.
@@ -134,7 +130,7 @@ impl Nemesis {
         self.world.trace(format_args!("the venue's streams carry no trades"));
         self.world.tally("streams_silent");
         self.world.state().venue.are_streams_silent = true;
-        self.schedule(self.world.random_ms(10_000, 50_000), Undo::Streams);
+        self.schedule_in(10_000, 50_000, Undo::Streams);
     }
 
     /// Removes all but the latest trade of each symbol from the venue's history, for good.
@@ -153,7 +149,7 @@ impl Nemesis {
         self.world.trace(format_args!("no region reaches the venue"));
         for region_id in NODES {
             self.world.state().venue.disconnected_regions.insert(region_id);
-            self.schedule(self.world.random_ms(3000, 12_000), Undo::ReconnectVenue(region_id));
+            self.schedule_in(3000, 12_000, Undo::ReconnectVenue(region_id));
         }
     }
 }

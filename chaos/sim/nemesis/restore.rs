@@ -2,7 +2,7 @@
 
 use super::{Nemesis, Undo};
 use crate::cluster::{Cluster, NODES};
-use crate::invariants::Event;
+use crate::faults::after_power_cut;
 use crate::network::WORKER;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_raft::MemoryStore;
@@ -48,7 +48,7 @@ impl Nemesis {
             let taken = taken.filter(|_| !self.images.is_node_restored);
             self.images.node = taken.map(|(handle, host)| NodeImage {
                 id,
-                disk: image_of(&host.disk),
+                disk: after_power_cut(&host.disk),
                 store: host.store.image(),
                 batches: handle.node.synced_batches(),
             });
@@ -69,14 +69,14 @@ impl Nemesis {
         (host.disk, host.store, self.images.is_node_restored) = (disk, store, true);
         world.trace(format_args!("disk of {id} is restored"));
         world.tally("node_disk_restored");
-        self.schedule(world.random_ms(200, 4000), Undo::StartNode(id));
+        self.schedule_in(200, 4000, Undo::Start(id));
     }
 
     /// Takes an image of a worker's disk, or restores it. A restored disk counts as lost, and a run loses at most one:
     /// two disks can hold the only copies of a committed record.
     fn restore_worker(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
-        if cluster.workers.values().any(|host| host.disks_lost > 0) {
+        if cluster.has_lost_a_disk() {
             return;
         }
         let Some((region_id, disk)) = self.images.worker.take() else {
@@ -84,24 +84,12 @@ impl Nemesis {
             let is_intact =
                 world.state().damaged_files.iter().all(|(end, _)| *end != WORKER + region_id);
             let host = cluster.workers.get(&region_id).filter(|_| is_intact);
-            self.images.worker = host.map(|host| (region_id, image_of(&host.disk)));
+            self.images.worker = host.map(|host| (region_id, after_power_cut(&host.disk)));
             return;
         };
         cluster.crash_worker(region_id, Keep::Nothing);
-        let Some(host) = cluster.workers.get_mut(&region_id) else { return };
-        (host.disk, host.acknowledged) = (disk, Default::default());
-        host.disks_lost += 1;
-        world.trace(format_args!("disk of {} is restored", WORKER + region_id));
+        cluster.replace_worker_disk(region_id, disk, "restored");
         world.tally("worker_disk_restored");
-        world.state().damaged_files.retain(|(end, _)| *end != WORKER + region_id);
-        world.emit(&Event::Wiped { worker: WORKER + region_id });
-        self.schedule(world.random_ms(200, 4000), Undo::StartWorker(region_id));
+        self.schedule_in(200, 4000, Undo::Start(WORKER + region_id));
     }
-}
-
-/// Returns a copy of a disk as a power cut would leave it.
-fn image_of(disk: &SimDisk) -> SimDisk {
-    let image = disk.copy();
-    image.crash(Keep::Nothing);
-    image.restarted()
 }

@@ -2,6 +2,7 @@
 
 use super::{CandleAggregates, Reader, SourceIds, minute, source_of};
 use crate::cluster::warm;
+use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US, PRICE_SCALE};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
@@ -26,17 +27,11 @@ impl Reader {
         &self,
         counted: &SourceIds,
         logged: &SourceIds,
-    ) -> Result<BTreeMap<Source, ServedCompleteness>, String> {
+    ) -> Result<BTreeMap<Source, ServedCompleteness>, Violation> {
         let (shared, mut all) = (&self.worker.shared, BTreeMap::new());
         for source in market::sources() {
-            let found = minutes::latest(
-                shared,
-                &self.worker.candles,
-                &source,
-                0..u64::MAX,
-                usize::from(u16::MAX),
-                false,
-            );
+            let (candles, limit) = (&self.worker.candles, usize::from(u16::MAX));
+            let found = minutes::latest(shared, candles, &source, 0..u64::MAX, limit, false);
             let found = found.await.map_err(|error| format!("cannot read candles: {error}"))?;
             let mut served =
                 ServedCompleteness { proven_to: found.proven_to, ..ServedCompleteness::default() };
@@ -89,7 +84,7 @@ impl Reader {
     }
 
     /// Checks the longer candles and the factors that are served as complete.
-    fn check_derived_values(&self) -> Result<(), String> {
+    fn check_derived_values(&self) -> Result<(), Violation> {
         let (shared, everything) = (&self.worker.shared, Selection::everything());
         let (warm, now) =
             ((self.worker.candles.clone(), BTreeSet::new()), shared.session.cluster_time());
@@ -107,12 +102,8 @@ impl Reader {
                 return Err(format!("{row:?} is served as complete; the venue has {issued:?}"));
             }
         }
-        for row in factors::latest(&reader)
-            .map_err(unreadable)?
-            .iter()
-            .map(|it| it.at(now))
-            .filter(|it| it.complete)
-        {
+        let factors = factors::latest(&reader).map_err(unreadable)?;
+        for row in factors.iter().map(|it| it.at(now)).filter(|it| it.complete) {
             self.world.tally("complete_factors");
             let source =
                 source_of(&row.symbol.parse().map_err(|_| format!("{row:?} has no symbol"))?);

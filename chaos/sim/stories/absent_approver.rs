@@ -10,13 +10,12 @@ use crate::cluster::{region, warm};
 use crate::directed::other_regions;
 use crate::network::PERSON;
 use crate::pager::{PAGER, PHONE};
-use cryptorun_control::api::ReadQuery;
+use cryptorun_control::service::ReadQuery;
 use cryptorun_core::model::change::Change;
 use cryptorun_core::model::decision::Choice;
 use cryptorun_core::model::notify::Event;
 use cryptorun_core::model::promotion::{Outcome, Promotion, State};
 use cryptorun_core::model::scope::Tier;
-use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -34,8 +33,7 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(run: &mut Run<'_>) {
     let holder = run.holder;
-    run.cluster.crash_node(holder, Keep::Everything);
-    run.cluster.crash_worker(holder, Keep::Everything);
+    run.cluster.kill_region(holder);
     for minute in 1..=MINUTES {
         approve_alone_for(run, MINUTE, minute > DETECTION_MINUTES).await;
         if minute >= DETECTION_MINUTES {
@@ -93,11 +91,8 @@ async fn check_explanation(run: &mut Run<'_>, region_id: u64) {
         Ok(explanation) => explanation,
         Err(error) => return run.fail(format_args!("explain {}: {error}", region(region_id))),
     };
-    let lacks_people = explanation
-        .decision
-        .changes
-        .iter()
-        .any(|change| matches!(change, Change::MorePeople { missing: 1.. }));
+    let mut changes = explanation.decision.changes.iter();
+    let lacks_people = changes.any(|change| matches!(change, Change::MorePeople { missing: 1.. }));
     // There is no command to suggest if ana has already approved the waiting request.
     let has_next_step = explanation.command.is_some() || explanation.waiting.is_some();
     if explanation.decision.choice != Choice::Ask || !lacks_people || !has_next_step {

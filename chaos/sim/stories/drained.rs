@@ -3,14 +3,13 @@
 //! Two users approve each drain. Leadership must move away, no incident may be paged, and the drain's switchovers must
 //! be the only promotions.
 
-use super::{Run, SETTLE_TIMEOUT};
+use super::{Run, SETTLE_TIMEOUT, is_held_and_idle};
 use crate::cluster::{region, warm};
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::promotion::{self, Promotion, State};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::DrainRequest;
-use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
 const ROUNDS: u64 = 3;
@@ -60,13 +59,8 @@ async fn drain_and_restore(run: &mut Run<'_>, region_id: u64) {
     if rule.await.is_none() {
         return;
     }
-    let of = name.clone();
-    let empty = move |machine: &Machine| {
-        let scope = &machine.scopes()[&warm()];
-        scope.assigned != of
-            && machine.live_lease(&warm()).is_some()
-            && machine.promotions().values().all(|p| !p.is_open())
-    };
+    let empty =
+        |machine: &Machine| machine.scopes()[&warm()].assigned != name && is_held_and_idle(machine);
     if !run.wait_until("the region is empty", DRAIN_TIMEOUT, empty).await {
         return;
     }
@@ -78,8 +72,7 @@ async fn drain_and_restore(run: &mut Run<'_>, region_id: u64) {
     if tokio::time::timeout(DRAIN_TIMEOUT, led_from).await.is_err() {
         return run.fail(format_args!("{name} still leads"));
     }
-    run.cluster.crash_node(region_id, Keep::Everything);
-    run.cluster.crash_worker(region_id, Keep::Everything);
+    run.cluster.kill_region(region_id);
     tokio::time::sleep(run.world.random_ms(5_000, 90_000)).await;
     run.cluster.start_node(region_id).await;
     run.cluster.start_worker(region_id);
@@ -90,10 +83,6 @@ async fn drain_and_restore(run: &mut Run<'_>, region_id: u64) {
     if restored.await.is_none() {
         return;
     }
-    let in_use = |machine: &Machine| {
-        machine.drains().is_empty()
-            && machine.live_lease(&warm()).is_some()
-            && machine.promotions().values().all(|p| !p.is_open())
-    };
+    let in_use = |machine: &Machine| machine.drains().is_empty() && is_held_and_idle(machine);
     run.wait_until("the region is restored", SETTLE_TIMEOUT, in_use).await;
 }

@@ -28,9 +28,9 @@ pub(super) async fn run(run: &mut Run<'_>) {
     };
     let before = epochs(run);
     for _ in 0..CYCLES {
-        world.state().network.cut_both(&addresses_of(a), &far, CUT_LABEL);
+        world.cut(&addresses_of(a), &far, CUT_LABEL);
         run.check_unmoved_for(DOWN_TIME).await;
-        world.state().network.reconnect(CUT_LABEL);
+        world.reconnect(CUT_LABEL);
         run.check_unmoved_for(UP_TIME).await;
     }
     if !run.wait_until_held().await {

@@ -12,9 +12,8 @@ use super::tail::{check_all_trades_counted, wait_for_minute_close};
 use super::{Run, SETTLE_TIMEOUT};
 use crate::cluster::{NODES, partition_writes, warm};
 use crate::directed::other_regions;
-use crate::network::addresses_of;
-use cryptorun_control::api::Api;
 use cryptorun_control::caller::Caller;
+use cryptorun_control::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::model::reconcile::{End, Fates, digest};
@@ -40,13 +39,9 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let keeps_writing = partition_writes(world) == PartitionWrites::Fork;
     let (from, to) = if keeps_writing { LONG_DIVERGENCE_MS } else { SHORT_DIVERGENCE_MS };
     let alone_until = world.now() + world.random_ms(from, to);
-    let far: Vec<u64> = other_regions(old).into_iter().flat_map(addresses_of).collect();
-    {
-        let mut state = world.state();
-        state.venue.streams_only_to = Some(old);
-        state.venue.are_repairs_blocked = true;
-        state.network.cut_both(&addresses_of(old), &far, CUT_LABEL);
-    }
+    world.state().venue.streams_only_to = Some(old);
+    world.state().venue.are_repairs_blocked = true;
+    world.cut_region(old, CUT_LABEL);
     world.trace(format_args!("{old} alone hears what is traded, and is cut off"));
     if !keeps_writing {
         restore_streams_at(run, alone_until).await;
@@ -64,7 +59,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
         restore_streams_at(run, alone_until).await;
         tokio::time::sleep(MAX_WRITE_DELAY).await;
     }
-    world.state().network.reconnect(CUT_LABEL);
+    world.reconnect(CUT_LABEL);
     world.trace(format_args!("{old} is back"));
     if !run.wait_until_held().await || !wait_for_catch_up(run).await {
         return;
@@ -128,7 +123,7 @@ async fn merge_forks(run: &Run<'_>) -> Option<(Fates, u64)> {
         return None;
     }
     let forks = run.query_leader(|machine| digest(&machine.forks(&machine.scopes()[&warm()])))?;
-    let order = move |api: Api, ana: Caller, key: String| async move {
+    let order = move |api: Service, ana: Caller, key: String| async move {
         let (group, reason) = ("global".to_owned(), "looked at them".to_owned());
         let request = ReconcileRequest { tier: Tier::Warm, group, forks, reason };
         api.reconcile(&ana, Some(&key), request).await

@@ -11,7 +11,6 @@ use crate::cluster::{NODES, warm};
 use crate::directed::other_regions;
 use crate::network::WORKER;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::promotion::{Outcome, State};
 use std::time::Duration;
 
 const CUT_LABEL: &str = "story_idle";
@@ -26,7 +25,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     world.trace(format_args!("{holder} does nothing any more"));
     let Some(request) = run.wait_for_request(None).await else { return };
     if world.random_below(2) == 0 {
-        world.state().network.cut_both(&[WORKER + holder], &NODES, CUT_LABEL);
+        world.cut(&[WORKER + holder], &NODES, CUT_LABEL);
         run.count("holders that heard of nothing", 1);
     }
     run.approve_as_both(other_regions(holder)[0], &request).await;
@@ -38,24 +37,16 @@ pub(super) async fn run(run: &mut Run<'_>) {
         let lives = run.query_leader(|machine| machine.live_lease(&warm()).is_some());
         run.result.occurred = lives == Some(true);
     }
-    let over = |machine: &Machine| machine.promotions().get(&id).is_some_and(|p| !p.is_open());
-    if run.wait_until("it ended", PROMOTION_TIMEOUT, over).await {
-        let end = run.promotions().into_iter().find(|p| p.id == id).map(|p| p.state);
-        if end != Some(State::Ended(Outcome::Done)) {
-            run.fail(format_args!("{id} ended as {end:?}"));
-        }
-    }
+    run.check_ends_done(id, PROMOTION_TIMEOUT).await;
     // The old holder resumes after the scope has moved to another region.
     old.tasks.thaw();
-    world.state().network.reconnect(CUT_LABEL);
+    world.reconnect(CUT_LABEL);
     run.wait_until_held().await;
 }
 
 /// Slows the holder's clock and speeds up the nodes' clocks, each by the largest tolerated rate error.
 fn skew_clocks(run: &Run<'_>) {
     let most = i64::try_from(MAX_DRIFT_PPM).unwrap_or(0);
-    if let Some(worker) = run.cluster.workers.get(&run.holder) {
-        worker.clock.set_rate(-most);
-    }
+    run.cluster.clock(WORKER + run.holder).set_rate(-most);
     run.cluster.nodes.values().for_each(|node| node.clock.set_rate(most));
 }

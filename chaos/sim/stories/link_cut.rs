@@ -9,7 +9,6 @@ use super::tail::{Tail, check_all_trades_counted, is_on_chain, wait_for_minute_c
 use super::{Run, SETTLE_TIMEOUT, awaiting_approval};
 use crate::cluster::{NODES, region, warm};
 use crate::directed::other_regions;
-use crate::network::{WORKER, addresses_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::applicable_kind;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State};
@@ -56,10 +55,8 @@ pub(super) async fn run_with_approval(run: &mut Run<'_>) {
         }
     }
     let Some(done) = done else {
-        return run.fail(format_args!(
-            "it was not done within {PARTITION_DURATION:?}: {:?}",
-            run.promotions()
-        ));
+        let all = run.promotions();
+        return run.fail(format_args!("it was not done within {PARTITION_DURATION:?}: {all:?}"));
     };
     let start = done.start.unwrap_or_default();
     let Some(tail) = end_partition(run, Some(start)).await else { return };
@@ -73,13 +70,11 @@ pub(super) async fn run_with_approval(run: &mut Run<'_>) {
 async fn start_partition(run: &mut Run<'_>) {
     let (world, holder) = (run.world, run.holder);
     if world.random_below(2) == 0 {
-        let data = other_regions(holder).map(|region_id| WORKER + region_id);
-        world.state().network.cut_both(&[WORKER + holder], &data, CUT_LABEL);
+        world.cut_data_path(holder, CUT_LABEL);
         world.trace(format_args!("{holder} loses its data path"));
         tokio::time::sleep(world.random_ms(EARLY_DATA_CUT_MS.0, EARLY_DATA_CUT_MS.1)).await;
     }
-    let far: Vec<u64> = other_regions(holder).into_iter().flat_map(addresses_of).collect();
-    world.state().network.cut_both(&addresses_of(holder), &far, CUT_LABEL);
+    world.cut_region(holder, CUT_LABEL);
     world.trace(format_args!("{holder} is cut off"));
 }
 
@@ -105,7 +100,7 @@ async fn end_partition(run: &mut Run<'_>, start: Option<Position>) -> Option<Tai
     run.result.occurred = tail.count() > 0;
     run.count("records only the old holder has", tail.count());
     run.count("rows in them", tail.rows);
-    run.world.state().network.reconnect(CUT_LABEL);
+    run.world.reconnect(CUT_LABEL);
     run.world
         .trace(format_args!("{} is back with {}..={}", run.holder, tail.from_seq, tail.to_seq));
     Some(tail)
@@ -133,10 +128,8 @@ pub(super) async fn wait_for_catch_up(run: &Run<'_>) -> bool {
             return true;
         }
         if run.world.now() >= until {
-            run.fail(format_args!(
-                "sinks have not caught up after {SETTLE_TIMEOUT:?}: {:?}",
-                ends()
-            ));
+            let ends = ends();
+            run.fail(format_args!("sinks have not caught up after {SETTLE_TIMEOUT:?}: {ends:?}"));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

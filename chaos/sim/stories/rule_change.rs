@@ -13,7 +13,6 @@ use cryptorun_core::model::promotion::{Outcome, PromotionId, State};
 use cryptorun_core::model::scope::Mode;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};
-use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
 const VOID_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,15 +48,11 @@ impl PolicyChange {
 
 pub(super) async fn run(run: &mut Run<'_>) {
     let (holder, user_region) = (run.holder, other_regions(run.holder)[0]);
-    run.cluster.crash_node(holder, Keep::Everything);
-    run.cluster.crash_worker(holder, Keep::Everything);
+    run.cluster.kill_region(holder);
     let Some(first) = run.wait_for_request(None).await else { return };
     run.approve_as(user_region, "ana", &first).await;
-    let new = *run.world.pick(&[
-        PolicyChange::AutoMode,
-        PolicyChange::OneApprover,
-        PolicyChange::RemoveAna,
-    ]);
+    let changes = [PolicyChange::AutoMode, PolicyChange::OneApprover, PolicyChange::RemoveAna];
+    let new = *run.world.pick(&changes);
     if !change_config(run, user_region, new).await {
         return;
     }
@@ -96,9 +91,8 @@ async fn change_config(run: &Run<'_>, user_region: u64, new: PolicyChange) -> bo
     run.world.trace(format_args!("the new rules: {edits:?}"));
     let reason = Some("who shall say yes is not there".to_owned());
     let request = RuleRequest { change: RuleAsked::Configuration { edits }, reason };
-    let rule_id = run.change_rule(user_region, "root", move |api, root, key| {
-        let request = request.clone();
-        async move { api.propose_rule(&root, Some(&key), request).await }
+    let rule_id = run.change_rule(user_region, "root", async move |api, root, key| {
+        api.propose_rule(&root, Some(&key), request).await
     });
     rule_id.await.is_some()
 }

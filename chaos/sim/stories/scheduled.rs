@@ -3,7 +3,7 @@
 //! The switchover must not start early, or while a condition fails. It must either run with the original approvals once
 //! all conditions hold, or be reported as missed.
 
-use super::Run;
+use super::{Run, is_held_and_idle};
 use crate::cluster::{region, warm};
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
@@ -12,6 +12,7 @@ use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::schedule::ATTEMPT_WINDOW;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{PauseRequest, PromotionRequest};
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;
@@ -67,11 +68,9 @@ pub(super) async fn run(run: &mut Run<'_>) {
         Obstacle::Paused => pause_and_resume(run, user_region).await,
         Obstacle::TargetDown | Obstacle::TargetGone => {
             run.cluster.crash_worker(to, Keep::Everything);
-            let tried = Duration::from_millis(ATTEMPT_WINDOW.0);
-            let more = if obstacle == Obstacle::TargetGone {
-                tried
-            } else {
-                run.world.random_ms(0, 300_000)
+            let more = match obstacle {
+                Obstacle::TargetGone => ATTEMPT_WINDOW.to_duration(),
+                _ => run.world.random_ms(0, 300_000),
             };
             run.check_unmoved_for(2 * SLACK + more).await;
             run.cluster.start_worker(to);
@@ -94,15 +93,13 @@ async fn schedule_switchover(
     ahead: Duration,
 ) -> Option<RuleId> {
     let now = run.query_leader(|machine| machine.now().wall)?;
-    let at =
-        now + u64::try_from(ahead.as_millis()).map(cryptorun_core::types::time::Millis).ok()?;
+    let at = now + Millis::from(ahead);
     let request =
         PromotionRequest { at: Some(at), ..crate::workload::request_for(None, region(to)) };
-    run.change_rule(user_region, "ana", move |api, ana, key| {
-        let request = request.clone();
-        async move { api.request_promotion(&ana, Some(&key), &request).await }
-    })
-    .await
+    let rule_id = run.change_rule(user_region, "ana", async move |api, ana, key| {
+        api.request_promotion(&ana, Some(&key), &request).await
+    });
+    rule_id.await
 }
 
 async fn restart_leader(run: &mut Run<'_>) {
@@ -136,8 +133,7 @@ async fn check_completed(run: &mut Run<'_>, to: u64) {
     let there = |machine: &Machine| {
         machine.schedule().is_empty()
             && machine.scopes()[&warm()].assigned.as_str() == region(to)
-            && machine.live_lease(&warm()).is_some()
-            && machine.promotions().values().all(|p| !p.is_open())
+            && is_held_and_idle(machine)
     };
     if !run.wait_until("the switchover completed", SLACK + PROMOTION_TIMEOUT, there).await {
         return;

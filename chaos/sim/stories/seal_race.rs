@@ -13,7 +13,7 @@ use crate::network::WORKER;
 use crate::worker::WorkerHandle;
 use bytes::Bytes;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, PromotionId, State};
+use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, State};
 use cryptorun_core::model::scope::Epoch;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::disk::Keep;
@@ -47,11 +47,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let lagging = if kind == Kind::Switchover { third } else { *world.pick(&[to, third]) };
     world.trace(format_args!("{kind} to {to}, {lagging} falls behind"));
     let mut setup = RaceSetup { kind, to, lagging, third, raced_records: 0 };
-    world.state().network.cut_both(
-        &[WORKER + lagging],
-        &other_regions(lagging).map(|n| WORKER + n),
-        CUT_LABEL,
-    );
+    world.cut_data_path(lagging, CUT_LABEL);
     tokio::time::sleep(world.random_ms(LAG_MS.0, LAG_MS.1)).await;
     if kind == Kind::Failover {
         run.cluster.crash_worker(run.holder, Keep::Everything);
@@ -61,19 +57,11 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let Some(own) = request_and_approve(run, &mut setup).await else { return };
     race_with_seal(run, &mut setup, own).await;
     world.state().slow_disks.remove(&(WORKER + lagging));
-    world.state().network.reconnect(CUT_LABEL);
+    world.reconnect(CUT_LABEL);
     run.result.occurred = setup.raced_records > 0;
     run.count("records that came in on the way to the seal", setup.raced_records);
     run.count(kind.as_str(), 1);
-    let ended = run.wait_until("it ended", PHASE_TIMEOUT, |machine| {
-        machine.promotions().get(&own).is_some_and(|p| !p.is_open())
-    });
-    if ended.await {
-        let end = run.promotions().into_iter().find(|p| p.id == own).map(|p| p.state);
-        if end != Some(State::Ended(Outcome::Done)) {
-            run.fail(format_args!("{own} ended as {end:?}"));
-        }
-    }
+    run.check_ends_done(own, PHASE_TIMEOUT).await;
 }
 
 /// Repeats the request until it is accepted, then approves it as both users while one late record is delivered.

@@ -7,11 +7,10 @@
 
 use super::Run;
 use crate::directed::{other_regions, transfer_leadership};
-use crate::network::WORKER;
 use crate::pager::{MAX_LOSS_ROWS, PAGER, PHONE};
+use cryptorun_core::machine::Machine;
 use cryptorun_core::model::notify::Event;
 use cryptorun_core::model::promotion::{Outcome, Promotion, State};
-use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
 const CUT_LABEL: &str = "story_silence";
@@ -42,9 +41,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
     if lag {
         cut_replication(run).await;
     }
-    run.cluster.crash_node(holder, Keep::Everything);
-    run.cluster.crash_worker(holder, Keep::Everything);
-    run.world.state().network.reconnect(CUT_LABEL);
+    run.cluster.kill_region(holder);
+    run.world.reconnect(CUT_LABEL);
     let Some(request) = run.wait_for_request(None).await else { return };
     if ana_approves {
         run.approve_as(other_regions(holder)[0], "ana", &request).await;
@@ -74,8 +72,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
 /// Cuts replication, so that the holder writes records that the nodes know of but no other region has.
 async fn cut_replication(run: &Run<'_>) {
     let (world, holder) = (run.world, run.holder);
-    let data = other_regions(holder).map(|place| WORKER + place);
-    world.state().network.cut_both(&[WORKER + holder], &data, CUT_LABEL);
+    world.cut_data_path(holder, CUT_LABEL);
     world.trace(format_args!("{holder} loses its data path"));
     tokio::time::sleep(world.random_ms(LAG_MS.0, LAG_MS.1)).await;
 }
@@ -90,10 +87,8 @@ async fn wait_for_notification(run: &mut Run<'_>, request: &Promotion) -> Option
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    run.fail(format_args!(
-        "no notification is delivered for {} within {DELIVERY_TIMEOUT:?}",
-        request.id
-    ));
+    let id = request.id;
+    run.fail(format_args!("no notification is delivered for {id} within {DELIVERY_TIMEOUT:?}"));
     None
 }
 
@@ -110,12 +105,10 @@ async fn move_leadership(run: &Run<'_>) {
 /// only one.
 async fn check_completed(run: &mut Run<'_>, request: &Promotion) {
     let id = request.id;
-    let done = run
-        .wait_until("it is done", PROMOTION_TIMEOUT, |machine| {
-            let found = machine.promotions().get(&id);
-            found.is_some_and(|p| p.state == State::Ended(Outcome::Done))
-        })
-        .await;
+    let is_done = |machine: &Machine| {
+        machine.promotions().get(&id).is_some_and(|p| p.state == State::Ended(Outcome::Done))
+    };
+    let done = run.wait_until("it is done", PROMOTION_TIMEOUT, is_done).await;
     let alone = run.promotions().iter().any(|p| p.id == id && p.approvals.len() == 1);
     let named = run.query_leader(|machine| {
         let mut entries = machine.audit().values();

@@ -1,6 +1,7 @@
 //! Measures the records that one sink has and others lack, by reading the sink instead of trusting the product's
 //! reports.
 
+use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US};
 use crate::reader::Reader;
 use crate::worker::WorkerHandle;
@@ -32,7 +33,7 @@ pub(super) struct Tail {
 
 impl Tail {
     /// Reads the records that a worker's sink currently has after position `after`.
-    pub async fn of(worker: &WorkerHandle, after: Position) -> Result<Self, String> {
+    pub async fn of(worker: &WorkerHandle, after: Position) -> Result<Self, Violation> {
         let end = worker.sink.view().end;
         let read = worker.sink.read(after, usize::MAX).await;
         let records = read.map_err(|error| error.to_string())?.unwrap_or_default();
@@ -51,7 +52,7 @@ impl Tail {
     }
 
     /// Checks that a fork on the worker's disk contains each record, byte for byte.
-    pub fn check_kept_in_fork(&self, worker: &WorkerHandle) -> Result<(), String> {
+    pub fn check_kept_in_fork(&self, worker: &WorkerHandle) -> Result<(), Violation> {
         let Some(last) = self.records.last() else { return Ok(()) };
         let forks = worker.sink.view().forks;
         let fork = forks.iter().find(|fork| fork.token == self.token);
@@ -89,7 +90,7 @@ pub(super) async fn wait_for_minute_close() {
 pub(super) async fn check_all_trades_counted(
     world: &Arc<World>,
     worker: &WorkerHandle,
-) -> Result<(), String> {
+) -> Result<(), Violation> {
     let mut reader = Reader::new(world.clone(), worker.clone());
     let (logged, counted) = (reader.event_log()?, reader.candles().await?);
     let settled_us =
@@ -100,10 +101,8 @@ pub(super) async fn check_all_trades_counted(
         let wanted = market::ids_within(&source, from_us..settled_us - settled_us % MINUTE_US);
         let missing = wanted.without(&counted.get(&source).cloned().unwrap_or_default());
         if !missing.is_empty() {
-            return Err(format!(
-                "{} does not count trades {missing:?} of {source}",
-                worker.address
-            ));
+            let address = worker.address;
+            return Err(format!("{address} does not count trades {missing:?} of {source}"));
         }
     }
     Ok(())

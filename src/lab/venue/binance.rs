@@ -5,10 +5,10 @@ use super::limits::Limit;
 use super::market::{ALL_LEVELS, SimulatedBookSnapshot, TradeListRow};
 use super::pair::{PAIRS, Pair, format_fixed};
 use super::profile::PairListingStatus;
-use super::rest::{BAD_QTY, Cost, Params, number_param};
+use super::rest::{Cost, Params, number_param};
 use super::schedule::SimulatedTrade;
-use super::session::{SessionCloseReason, SimulatorSession};
-use super::shared::SimulatorState;
+use super::session::{SessionResult, SimulatorSession};
+use super::shared::{SharedState, SimulatorState};
 use crate::protocol::Exchange::Binance;
 use axum::Router;
 use axum::extract::{Query, State};
@@ -36,7 +36,7 @@ struct Request {
 }
 
 impl SimulatorSession {
-    pub(super) async fn binance_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
+    pub(super) async fn binance_request(&mut self, text: &str) -> SessionResult {
         self.count_for_connection(MESSAGE_LIMIT)?;
         if text.len() > MESSAGE_BYTES_MAX {
             self.shared.limits.count_exceeded("binance message size");
@@ -118,10 +118,7 @@ async fn pairs(State(shared): State<Arc<SimulatorState>>) -> Response {
     axum::Json(json!({ "timezone": "UTC", "symbols": pairs })).into_response()
 }
 
-async fn depth(
-    State(shared): State<Arc<SimulatorState>>,
-    Query(params): Query<Params>,
-) -> Response {
+async fn depth(State(shared): SharedState, Query(params): Query<Params>) -> Response {
     let Some(index) = named_pair(&shared, &params) else { return invalid_symbol_response() };
     let limit = number_param(&params, "limit").unwrap_or(100).clamp(1, DEPTH_MAX) as usize;
     let SimulatedBookSnapshot { pair, window, step, .. } =
@@ -131,10 +128,7 @@ async fn depth(
     .into_response()
 }
 
-async fn trades(
-    State(shared): State<Arc<SimulatorState>>,
-    Query(params): Query<Params>,
-) -> Response {
+async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Response {
     let Some(index) = named_pair(&shared, &params) else { return invalid_symbol_response() };
     let market = shared.market(Binance);
     let limit = number_param(&params, "limit").unwrap_or(500).clamp(1, TRADES_MAX);
@@ -145,13 +139,7 @@ async fn trades(
         Some(first) => market.oldest_rows(index, first..end, limit),
         None => market.newest_rows(index, 1..end, limit),
     };
-    let row = |TradeListRow { trade, is_bad }: TradeListRow| {
-        let mut row = trade_json(&PAIRS[index], &trade);
-        if is_bad {
-            row["q"] = BAD_QTY.into();
-        }
-        row
-    };
+    let row = |row: TradeListRow| row.to_json("q", |trade| trade_json(&PAIRS[index], trade));
     axum::Json(rows.into_iter().map(row).collect::<Vec<_>>()).into_response()
 }
 

@@ -4,7 +4,6 @@
 //! truncates to its depth after each one has exactly the book's top levels. A level that better levels push out is
 //! therefore not deleted explicitly, and a level that comes back is sent again.
 
-use super::pair::Pair;
 use std::collections::BTreeMap;
 
 /// A price and a quantity, both as integers in the pair's smallest units.
@@ -84,11 +83,7 @@ impl SimulatedBook {
     }
 
     pub fn best(&self, side: SimulatedBookSide) -> Option<i64> {
-        match side {
-            SimulatedBookSide::Bid => self.bids.last_key_value(),
-            SimulatedBookSide::Ask => self.asks.first_key_value(),
-        }
-        .map(|(price, _)| *price)
+        self.nth(side, 0).map(|(price, _)| price)
     }
 
     pub fn worst(&self, side: SimulatedBookSide) -> Option<i64> {
@@ -118,25 +113,14 @@ impl SimulatedBook {
 
 /// Returns the changes that take a subscriber from `before` to `after`, the current top levels of `book`.
 pub fn difference(before: &BookLevels, after: &BookLevels, book: &SimulatedBook) -> BookLevels {
-    BookLevels {
-        bids: side_difference(&before.bids, &after.bids, |price| {
-            book.get(SimulatedBookSide::Bid, price)
-        }),
-        asks: side_difference(&before.asks, &after.asks, |price| {
-            book.get(SimulatedBookSide::Ask, price)
-        }),
-    }
-}
-
-fn side_difference(
-    before: &[PriceAndQuantity],
-    after: &[PriceAndQuantity],
-    in_book: impl Fn(i64) -> Option<i64>,
-) -> Vec<PriceAndQuantity> {
-    let gone = before.iter().filter(|(price, _)| in_book(*price).is_none()).map(|(p, _)| (*p, 0));
-    let old: BTreeMap<i64, i64> = before.iter().copied().collect();
-    let set = after.iter().filter(|(price, qty)| old.get(price) != Some(qty)).copied();
-    gone.chain(set).collect()
+    let side = |side, before: &[PriceAndQuantity], after: &[PriceAndQuantity]| {
+        let gone = before.iter().filter(|(price, _)| book.get(side, *price).is_none());
+        let old: BTreeMap<i64, i64> = before.iter().copied().collect();
+        let set = after.iter().filter(|(price, qty)| old.get(price) != Some(qty)).copied();
+        gone.map(|(price, _)| (*price, 0)).chain(set).collect()
+    };
+    let bids = side(SimulatedBookSide::Bid, &before.bids, &after.bids);
+    BookLevels { bids, asks: side(SimulatedBookSide::Ask, &before.asks, &after.asks) }
 }
 
 /// Computes Kraken's CRC-32 over the ten best asks and then the ten best bids.
@@ -150,22 +134,6 @@ pub fn checksum(window: &BookLevels) -> u32 {
         let _ = write!(text, "{price}{qty}");
     }
     crc32fast::hash(text.as_bytes())
-}
-
-/// Writes `[{"price":…,"qty":…},…]` at the pair's precision.
-pub fn push_levels(out: &mut String, pair: &Pair, levels: &[PriceAndQuantity]) {
-    out.push('[');
-    for (index, (price, qty)) in levels.iter().enumerate() {
-        if index > 0 {
-            out.push(',');
-        }
-        out.push_str("{\"price\":");
-        super::pair::push_fixed(out, *price, pair.price_decimals);
-        out.push_str(",\"qty\":");
-        super::pair::push_fixed(out, *qty, pair.qty_decimals);
-        out.push('}');
-    }
-    out.push(']');
 }
 
 #[cfg(test)]

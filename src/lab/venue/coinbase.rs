@@ -5,9 +5,9 @@ use super::limits::Limit;
 use super::market::{ALL_LEVELS, SimulatedBookSnapshot, TradeListRow};
 use super::pair::{PAIRS, Pair, format_fixed, index_by_dashed_name};
 use super::profile::PairListingStatus;
-use super::rest::{BAD_QTY, Cost, Params, between_ids, number_param};
+use super::rest::{Cost, Params, between_ids, number_param};
 use super::schedule::SimulatedTrade;
-use super::session::{SessionCloseReason, SimulatorSession};
+use super::session::{SessionResult, SimulatorSession};
 use super::shared::SimulatorState;
 use super::stamp::rfc3339;
 use crate::protocol::Exchange::Coinbase;
@@ -38,7 +38,7 @@ struct Request {
 }
 
 impl SimulatorSession {
-    pub(super) async fn coinbase_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
+    pub(super) async fn coinbase_request(&mut self, text: &str) -> SessionResult {
         self.count_for_client(MESSAGE_LIMIT)?;
         let refusal = |message: &str| json!({ "type": "error", "message": message }).to_string();
         let Ok(request) = serde_json::from_str::<Request>(text) else {
@@ -160,13 +160,7 @@ async fn trade_page(
     let cursors = rows.first().zip(rows.last()).map(|(oldest, newest)| {
         [("cb-after", oldest.trade.id.to_string()), ("cb-before", newest.trade.id.to_string())]
     });
-    let row = |TradeListRow { trade, is_bad }: TradeListRow| {
-        let mut row = trade_json(&PAIRS[index], &trade);
-        if is_bad {
-            row["size"] = BAD_QTY.into();
-        }
-        row
-    };
+    let row = |row: TradeListRow| row.to_json("size", |trade| trade_json(&PAIRS[index], trade));
     (cursors, axum::Json(rows.into_iter().rev().map(row).collect::<Vec<_>>())).into_response()
 }
 

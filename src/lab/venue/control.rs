@@ -31,7 +31,10 @@ async fn fault(
     State(shared): State<Arc<SimulatorState>>,
     Json(fault): Json<VenueFault>,
 ) -> Result<Json<VenueFaultResponse>, Refusal> {
-    shared.inject_fault(fault).map(Json).map_err(|reason| (StatusCode::BAD_REQUEST, reason))
+    shared
+        .inject_fault(fault)
+        .map(Json)
+        .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
 
 #[derive(Deserialize)]

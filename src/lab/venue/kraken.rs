@@ -7,7 +7,7 @@ use super::book::checksum;
 use super::limits::Limit;
 use super::market::SimulatedBookSnapshot;
 use super::pair::{PAIRS, index_by_symbol};
-use super::session::{SessionCloseReason, SimulatorSession};
+use super::session::{SessionResult, SimulatorSession};
 use crate::protocol::VenueChannel;
 use frames::Envelope;
 use serde::Deserialize;
@@ -36,17 +36,17 @@ struct Params {
 }
 
 impl SimulatorSession {
-    pub(super) async fn kraken_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
+    pub(super) async fn kraken_request(&mut self, text: &str) -> SessionResult {
         let in_us = self.market.now_us();
         let out_us = self.catch_up().await?;
         let Ok(request) = serde_json::from_str::<Request>(text) else {
-            return self.malformed(out_us).await;
+            let envelope = Envelope { req_id: None, in_us: out_us, out_us };
+            return self.send_response(envelope.refused("error", None, "Malformed request")).await;
         };
         let envelope = Envelope { req_id: request.req_id, in_us, out_us };
         if self.count_for_connection(MESSAGE_LIMIT).is_err() {
-            return self
-                .send_response(envelope.refused(&request.method, None, "Exceeded msg rate"))
-                .await;
+            let refusal = envelope.refused(&request.method, None, "Exceeded msg rate");
+            return self.send_response(refusal).await;
         }
         let subscribe = match request.method.as_str() {
             "ping" => return self.send_response(envelope.pong()).await,
@@ -99,18 +99,13 @@ impl SimulatorSession {
         }
     }
 
-    async fn malformed(&mut self, at_us: u64) -> Result<(), SessionCloseReason> {
-        let envelope = Envelope { req_id: None, in_us: at_us, out_us: at_us };
-        self.send_response(envelope.refused("error", None, "Malformed request")).await
-    }
-
     async fn subscribe(
         &mut self,
         channel: &str,
         pair: usize,
         params: &Params,
         envelope: &Envelope,
-    ) -> Result<(), SessionCloseReason> {
+    ) -> SessionResult {
         let symbol = PAIRS[pair].symbol;
         let book = channel == "book";
         let taken =
@@ -155,7 +150,7 @@ impl SimulatorSession {
         channel: &str,
         pair: usize,
         envelope: &Envelope,
-    ) -> Result<(), SessionCloseReason> {
+    ) -> SessionResult {
         let symbol = PAIRS[pair].symbol;
         let result = if channel == "book" {
             let removed = self.books.remove(&pair);
@@ -176,7 +171,7 @@ impl SimulatorSession {
         subscribe: bool,
         snapshot: bool,
         envelope: Envelope,
-    ) -> Result<(), SessionCloseReason> {
+    ) -> SessionResult {
         let method = if subscribe { "subscribe" } else { "unsubscribe" };
         if self.has_side_channel == subscribe {
             let error = if subscribe { "Already subscribed" } else { "Subscription Not Found" };

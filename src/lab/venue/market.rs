@@ -10,16 +10,19 @@
 mod faults;
 mod listing;
 
+pub use faults::FaultError;
 pub use listing::{ALL_LEVELS, SimulatedBookFrame};
 
 use super::book::BookLevels;
 use super::pair::Pair;
 use super::profile::{MarketShape, PairListingStatus};
+use super::rest::BAD_QTY;
 use super::schedule::SimulatedTrade;
 use super::tape::{DEPTHS, Tape};
 use crate::protocol::{Exchange, VenueFault, VenuePair};
 use cryptorun_platform::clock::Clock;
 use listing::{BookSource, ListedPair};
+use serde_json::Value;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -65,6 +68,17 @@ pub struct TradeListRow {
     pub trade: SimulatedTrade,
     /// Whether a fault makes the trade's quantity unparsable.
     pub is_bad: bool,
+}
+
+impl TradeListRow {
+    /// Renders the trade with `render`, and makes its `qty_field` unparsable if the row is bad.
+    pub fn to_json(&self, qty_field: &str, render: impl Fn(&SimulatedTrade) -> Value) -> Value {
+        let mut row = render(&self.trade);
+        if self.is_bad {
+            row[qty_field] = BAD_QTY.into();
+        }
+        row
+    }
 }
 
 pub struct SimulatedMarket {

@@ -109,22 +109,16 @@ impl VenueSimulator {
             Some(path) => {
                 let text = std::fs::read_to_string(path)
                     .map_err(|source| VenueError::Unreadable { path: path.clone(), source })?;
-                tape::load(&text).map_err(|(line, reason)| VenueError::Recording {
-                    path: path.clone(),
-                    line,
-                    reason,
-                })?
+                let to_error =
+                    |(line, reason)| VenueError::Recording { path: path.clone(), line, reason };
+                tape::load(&text).map_err(to_error)?
             }
         };
         let websocket = listen("the WebSocket", settings.websocket).await?;
         let rest = listen("REST", settings.rest).await?;
         let control = listen("control", settings.control).await?;
-        Ok(Self {
-            websocket,
-            rest,
-            control,
-            shared: Arc::new(SimulatorState::new(settings, tapes)),
-        })
+        let shared = Arc::new(SimulatorState::new(settings, tapes));
+        Ok(Self { websocket, rest, control, shared })
     }
 
     /// Returns the WebSocket, REST and control addresses, in that order.
@@ -150,11 +144,8 @@ impl VenueSimulator {
 }
 
 async fn listen(purpose: &'static str, address: SocketAddr) -> Result<TcpListener, VenueError> {
-    TcpListener::bind(address).await.map_err(|source| VenueError::Listen {
-        purpose,
-        address,
-        source,
-    })
+    let bound = TcpListener::bind(address).await;
+    bound.map_err(|source| VenueError::Listen { purpose, address, source })
 }
 
 /// Runs `server`, and limits its graceful shutdown to `DRAIN_TIMEOUT` so that an open connection cannot block the exit.

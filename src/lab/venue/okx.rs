@@ -5,10 +5,10 @@ use super::limits::Limit;
 use super::market::{SimulatedBookSnapshot, TradeListRow};
 use super::pair::{PAIRS, Pair, format_fixed, index_by_dashed_name};
 use super::profile::PairListingStatus;
-use super::rest::{BAD_QTY, Cost, Params, between_ids, number_param};
+use super::rest::{Cost, Params, between_ids, number_param};
 use super::schedule::SimulatedTrade;
-use super::session::{SessionCloseReason, SimulatorSession};
-use super::shared::SimulatorState;
+use super::session::{SessionResult, SimulatorSession};
+use super::shared::{SharedState, SimulatorState};
 use crate::protocol::Exchange::Okx;
 use crate::protocol::VenueChannel;
 use axum::Router;
@@ -40,7 +40,7 @@ struct Argument {
 }
 
 impl SimulatorSession {
-    pub(super) async fn okx_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
+    pub(super) async fn okx_request(&mut self, text: &str) -> SessionResult {
         if text == "ping" {
             return self.send_response("pong".to_owned()).await;
         }
@@ -66,12 +66,8 @@ impl SimulatorSession {
                 ("books", "subscribe") => {
                     let SimulatedBookSnapshot { pair, window, step, at_us } =
                         self.watch_book(index, BOOK_LEVELS);
-                    self.send_market_data(
-                        VenueChannel::Book,
-                        0,
-                        book(&pair, &window, None, step, at_us),
-                    )
-                    .await?;
+                    let snapshot = book(&pair, &window, None, step, at_us);
+                    self.send_market_data(VenueChannel::Book, 0, snapshot).await?;
                 }
                 ("trades-all", "subscribe") => {
                     self.trades.insert(index, self.market.last_published(index));
@@ -160,18 +156,12 @@ async fn instruments(State(shared): State<Arc<SimulatorState>>) -> Response {
 }
 
 /// Lists the latest trades. This route has no pagination.
-async fn latest_trades(
-    State(shared): State<Arc<SimulatorState>>,
-    Query(mut params): Query<Params>,
-) -> Response {
+async fn latest_trades(State(shared): SharedState, Query(mut params): Query<Params>) -> Response {
     params.retain(|key, _| key == "instId" || key == "limit");
     trade_page(&shared, &params, LATEST_TRADES_MAX)
 }
 
-async fn trade_history(
-    State(shared): State<Arc<SimulatorState>>,
-    Query(params): Query<Params>,
-) -> Response {
+async fn trade_history(State(shared): SharedState, Query(params): Query<Params>) -> Response {
     trade_page(&shared, &params, TRADES_MAX)
 }
 
@@ -190,13 +180,7 @@ fn trade_page(shared: &SimulatorState, params: &Params, limit_max: u64) -> Respo
         _ => between_ids(market, index, params),
     };
     let rows = market.newest_rows(index, numbers, limit);
-    let row = |TradeListRow { trade, is_bad }: TradeListRow| {
-        let mut row = trade_json(&PAIRS[index], &trade);
-        if is_bad {
-            row["sz"] = BAD_QTY.into();
-        }
-        row
-    };
+    let row = |row: TradeListRow| row.to_json("sz", |trade| trade_json(&PAIRS[index], trade));
     success_response(rows.into_iter().rev().map(row).collect())
 }
 

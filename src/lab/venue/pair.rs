@@ -114,31 +114,14 @@ pub fn index_by_rest_name(name: &str) -> Option<usize> {
     })
 }
 
-/// Writes `value` with exactly `decimals` decimals.
-pub fn push_fixed(out: &mut String, value: i64, decimals: u8) {
-    use std::fmt::Write;
-    if value < 0 {
-        out.push('-');
-    }
-    let unit = 10u64.pow(u32::from(decimals));
-    let magnitude = value.unsigned_abs();
-    let _ = match decimals {
-        0 => write!(out, "{magnitude}"),
-        _ => write!(
-            out,
-            "{}.{:0width$}",
-            magnitude / unit,
-            magnitude % unit,
-            width = usize::from(decimals)
-        ),
-    };
-}
-
 /// Formats `value` with exactly `decimals` decimals.
 pub fn format_fixed(value: i64, decimals: u8) -> String {
-    let mut out = String::new();
-    push_fixed(&mut out, value, decimals);
-    out
+    let (unit, width) = (10u64.pow(u32::from(decimals)), usize::from(decimals));
+    let (sign, magnitude) = (if value < 0 { "-" } else { "" }, value.unsigned_abs());
+    match decimals {
+        0 => value.to_string(),
+        _ => format!("{sign}{}.{:0width$}", magnitude / unit, magnitude % unit),
+    }
 }
 
 /// Parses a JSON number as a fixed-point integer with `decimals` decimals. Returns `None` rather than rounding.

@@ -48,6 +48,9 @@ pub enum SessionCloseReason {
     Shutdown,
 }
 
+/// The result of a session's step. An error ends the session.
+pub type SessionResult<T = ()> = Result<T, SessionCloseReason>;
+
 pub struct BookSubscription {
     pub depth: usize,
     /// The last book step that was sent.
@@ -202,10 +205,7 @@ impl SimulatorSession {
         }
     }
 
-    async fn receive(
-        &mut self,
-        message: Option<Result<Message, Error>>,
-    ) -> Result<(), SessionCloseReason> {
+    async fn receive(&mut self, message: Option<Result<Message, Error>>) -> SessionResult {
         self.idle_at = Instant::now() + IDLE_TIMEOUT;
         match message {
             Some(Ok(Message::Text(text))) => self.request_or_delay(&text).await,
@@ -218,7 +218,7 @@ impl SimulatorSession {
     }
 
     /// Handles a request now, unless it is a subscription that a fault delays.
-    async fn request_or_delay(&mut self, text: &str) -> Result<(), SessionCloseReason> {
+    async fn request_or_delay(&mut self, text: &str) -> SessionResult {
         let delay = self.shared.ack_delay(self.client.exchange);
         let is_delayed = delay.is_some() || !self.delayed.is_empty();
         if !is_delayed || !text.to_lowercase().contains("subscribe\"") {
@@ -228,14 +228,11 @@ impl SimulatorSession {
         let delay = delay.unwrap_or(self.last_delay);
         self.last_delay = delay;
         self.delayed.push_back((Instant::now() + delay, text.to_owned()));
-        if self.delayed.len() > DELAYED_REQUESTS_MAX {
-            Err(SessionCloseReason::Disconnected)
-        } else {
-            Ok(())
-        }
+        let has_room = self.delayed.len() <= DELAYED_REQUESTS_MAX;
+        if has_room { Ok(()) } else { Err(SessionCloseReason::Disconnected) }
     }
 
-    async fn handle_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
+    async fn handle_request(&mut self, text: &str) -> SessionResult {
         match self.client.exchange {
             Exchange::Kraken => self.kraken_request(text).await,
             Exchange::Binance => self.binance_request(text).await,
@@ -245,23 +242,23 @@ impl SimulatorSession {
     }
 
     /// Counts a message against a per-connection rate limit. Fails if the limit is exceeded.
-    pub fn count_for_connection(&self, limit: Limit) -> Result<(), SessionCloseReason> {
+    pub fn count_for_connection(&self, limit: Limit) -> SessionResult {
         self.count(limit, self.client.name.as_ref().map(|_| self.number.to_string()))
     }
 
     /// Counts a message against a limit for all connections of this client.
-    pub fn count_for_client(&self, limit: Limit) -> Result<(), SessionCloseReason> {
+    pub fn count_for_client(&self, limit: Limit) -> SessionResult {
         self.count(limit, self.client.name.clone())
     }
 
-    fn count(&self, limit: Limit, key: Option<String>) -> Result<(), SessionCloseReason> {
+    fn count(&self, limit: Limit, key: Option<String>) -> SessionResult {
         key.map_or(Ok(()), |key| {
             self.shared.limits.spend(limit, &key, 1).map_err(|_| SessionCloseReason::Disconnected)
         })
     }
 
     /// Sends all pending events, and returns the market time that they cover, for a response's timestamp.
-    pub async fn catch_up(&mut self) -> Result<u64, SessionCloseReason> {
+    pub async fn catch_up(&mut self) -> SessionResult<u64> {
         let at_us = self.market.advance();
         loop {
             match self.events.try_recv() {
@@ -281,10 +278,7 @@ impl SimulatorSession {
         snapshot
     }
 
-    async fn publish(
-        &mut self,
-        event: Result<MarketEvent, RecvError>,
-    ) -> Result<(), SessionCloseReason> {
+    async fn publish(&mut self, event: Result<MarketEvent, RecvError>) -> SessionResult {
         let is_kraken = self.client.exchange == Exchange::Kraken;
         match event {
             Ok(MarketEvent::Book(frame)) => self.publish_book(&frame).await,
@@ -292,8 +286,8 @@ impl SimulatorSession {
             Ok(MarketEvent::Listing(pair, listing_status))
                 if is_kraken && self.has_side_channel =>
             {
-                self.send_response(kraken::frames::instruments("update", &[(pair, listing_status)]))
-                    .await
+                let update = kraken::frames::instruments("update", &[(pair, listing_status)]);
+                self.send_response(update).await
             }
             Ok(MarketEvent::Listing(..)) => Ok(()),
             Ok(MarketEvent::Maintenance(begun)) if is_kraken => {
@@ -310,7 +304,7 @@ impl SimulatorSession {
         }
     }
 
-    async fn publish_book(&mut self, frame: &SimulatedBookFrame) -> Result<(), SessionCloseReason> {
+    async fn publish_book(&mut self, frame: &SimulatedBookFrame) -> SessionResult {
         let SimulatedBookFrame { pair, changes, step, at_us, .. } = frame;
         let before = match self.books.get_mut(&frame.index) {
             Some(book) if book.depth == frame.depth && *step > book.step => {
@@ -335,17 +329,14 @@ impl SimulatorSession {
             Exchange::Coinbase => {
                 let mut changes = changes.clone();
                 changes.bids.extend(is_bad.then_some((2 * pair.anchor, 1)));
-                self.sequenced_frame(
-                    "l2_data",
-                    coinbase::book(pair, "update", &changes, *at_us),
-                    *at_us,
-                )
+                let event = coinbase::book(pair, "update", &changes, *at_us);
+                self.sequenced_frame("l2_data", event, *at_us)
             }
         };
         self.send_market_data(VenueChannel::Book, 0, text).await
     }
 
-    async fn publish_trades(&mut self, frame: &TradeFrame) -> Result<(), SessionCloseReason> {
+    async fn publish_trades(&mut self, frame: &TradeFrame) -> SessionResult {
         let (Some(last), Some(newest)) = (self.trades.get_mut(&frame.index), frame.trades.last())
         else {
             return Ok(());
@@ -365,16 +356,15 @@ impl SimulatorSession {
                 return Ok(());
             }
             Exchange::Okx => okx::trades(pair, trades),
-            Exchange::Coinbase => self.sequenced_frame(
-                "market_trades",
-                coinbase::trades(pair, "update", trades),
-                newest.at_us,
-            ),
+            Exchange::Coinbase => {
+                let event = coinbase::trades(pair, "update", trades);
+                self.sequenced_frame("market_trades", event, newest.at_us)
+            }
         };
         self.send_market_data(VenueChannel::Trade, trades.len() as u64, text).await
     }
 
-    async fn apply_fault(&mut self, fault: &VenueFault) -> Result<(), SessionCloseReason> {
+    async fn apply_fault(&mut self, fault: &VenueFault) -> SessionResult {
         if !self.client.matches_filter(fault.client()) {
             return Ok(());
         }
@@ -406,7 +396,7 @@ impl SimulatorSession {
         channel: VenueChannel,
         trades: u64,
         text: String,
-    ) -> Result<(), SessionCloseReason> {
+    ) -> SessionResult {
         if self.stalled() {
             Counters::add(&self.shared.counters.frames_stalled, 1);
             return Ok(());
@@ -417,19 +407,16 @@ impl SimulatorSession {
         Ok(())
     }
 
-    pub async fn send_response(&mut self, text: String) -> Result<(), SessionCloseReason> {
+    pub async fn send_response(&mut self, text: String) -> SessionResult {
         Counters::add(&self.shared.counters.response, 1);
         self.send(text).await
     }
 
-    async fn tick(&mut self) -> Result<(), SessionCloseReason> {
+    async fn tick(&mut self) -> SessionResult {
         self.heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
         if !self.has_side_channel && self.books.is_empty() && self.trades.is_empty() {
-            return if Instant::now() > self.idle_at {
-                Err(SessionCloseReason::Shutdown)
-            } else {
-                Ok(())
-            };
+            let is_idle = Instant::now() > self.idle_at;
+            return if is_idle { Err(SessionCloseReason::Shutdown) } else { Ok(()) };
         }
         let heartbeat = match self.client.exchange {
             _ if self.stalled() => return Ok(()),
@@ -444,7 +431,7 @@ impl SimulatorSession {
         self.send(heartbeat).await
     }
 
-    async fn send(&mut self, text: String) -> Result<(), SessionCloseReason> {
+    async fn send(&mut self, text: String) -> SessionResult {
         self.heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
         match tokio::time::timeout(SEND_TIMEOUT, self.socket.send(Message::text(text))).await {
             Ok(Ok(())) => Ok(()),
@@ -456,7 +443,7 @@ impl SimulatorSession {
         }
     }
 
-    async fn flush(&mut self) -> Result<(), SessionCloseReason> {
+    async fn flush(&mut self) -> SessionResult {
         match tokio::time::timeout(SEND_TIMEOUT, self.socket.flush()).await {
             Ok(Ok(())) => Ok(()),
             _ => Err(SessionCloseReason::Disconnected),

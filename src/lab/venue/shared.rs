@@ -2,7 +2,7 @@
 
 use super::VenueSimulatorSettings;
 use super::limits::VenueRateLimiter;
-use super::market::SimulatedMarket;
+use super::market::{FaultError, SimulatedMarket};
 use super::schedule::seeded_hash;
 use super::tape::Tape;
 use crate::protocol::{
@@ -31,6 +31,9 @@ impl SimulatorClient {
         self.name.as_deref() == Some(name) && self.exchange.name() == venue
     }
 }
+
+/// The extractor through which an HTTP handler receives the simulator's state.
+pub type SharedState = axum::extract::State<Arc<SimulatorState>>;
 
 pub struct SimulatorState {
     pub name: String,
@@ -152,8 +155,7 @@ impl SimulatorState {
         })
     }
 
-    /// Injects a fault. Returns the reason if the fault cannot be applied.
-    pub fn inject_fault(&self, fault: VenueFault) -> Result<VenueFaultResponse, String> {
+    pub fn inject_fault(&self, fault: VenueFault) -> Result<VenueFaultResponse, FaultError> {
         Counters::add(&self.counters.commands, 1);
         tracing::info!(venue = self.name, ?fault, "fault ordered");
         let connections = self.connections.load(Ordering::Relaxed);
@@ -171,7 +173,7 @@ impl SimulatorState {
             }
             VenueFault::LateAcks { ms, .. } => self.add_timed_fault(&fault, *ms),
             VenueFault::Block { status, .. } if !(400..600).contains(status) => {
-                return Err(format!("{status} is not an HTTP error status"));
+                return Err(FaultError::NotAnErrorStatus(*status));
             }
             _ => {
                 if let VenueFault::Stall { ms, .. } | VenueFault::Block { ms, .. } = &fault {

@@ -107,11 +107,14 @@ struct WireLevel<'a> {
 /// A line number, counted from 1, and the error in that line.
 pub type BadLine = (usize, String);
 
+/// The problem in one line of a recording, which is only shown to the user.
+type LineError = Box<dyn std::error::Error>;
+
 /// Parses a recording. Returns one entry per pair, which is `None` if the recording has no frames for it.
 pub fn load(text: &str) -> Result<Vec<Option<Tape>>, BadLine> {
     let mut readers: Vec<Reader> = PAIRS.iter().map(Reader::new).collect();
     for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
-        read_line(line, &mut readers).map_err(|reason| (index + 1, reason))?;
+        read_line(line, &mut readers).map_err(|error| (index + 1, error.to_string()))?;
     }
     let tapes: Vec<_> = readers.into_iter().map(Reader::finish).collect();
     if tapes.iter().all(Option::is_none) {
@@ -121,12 +124,12 @@ pub fn load(text: &str) -> Result<Vec<Option<Tape>>, BadLine> {
     Ok(tapes)
 }
 
-fn read_line(line: &str, readers: &mut [Reader]) -> Result<(), String> {
+fn read_line(line: &str, readers: &mut [Reader]) -> Result<(), LineError> {
     let line: Line = serde_json::from_str(line)
         .map_err(|error| format!("not {{\"recv_ns\":…,\"frame\":…}}: {error}"))?;
     let unquoted: String;
     let frame = if line.frame.get().starts_with('"') {
-        unquoted = serde_json::from_str(line.frame.get()).map_err(|error| error.to_string())?;
+        unquoted = serde_json::from_str(line.frame.get())?;
         unquoted.as_str()
     } else {
         line.frame.get()
@@ -157,9 +160,11 @@ impl Reader {
         Self { pair, depth: 0, book: SimulatedBook::default(), last_ns: None, frames: Vec::new() }
     }
 
-    fn read(&mut self, recv_ns: u64, snapshot: bool, book: &WireBook) -> Result<(), String> {
+    fn read(&mut self, recv_ns: u64, snapshot: bool, book: &WireBook) -> Result<(), LineError> {
         if self.frames.is_empty() && !snapshot {
-            return Err(format!("{} begins with an update; it must be a snapshot", book.symbol));
+            return Err(
+                format!("{} begins with an update; it must be a snapshot", book.symbol).into()
+            );
         }
         let levels = BookLevels { bids: self.levels(&book.bids)?, asks: self.levels(&book.asks)? };
         if snapshot {
@@ -167,7 +172,7 @@ impl Reader {
             let depth = DEPTHS.into_iter().find(|depth| *depth >= size);
             let depth = depth.ok_or_else(|| format!("a snapshot of {size} levels"))?;
             if self.depth != 0 && depth != self.depth {
-                return Err(format!("depth changes from {} to {depth}", self.depth));
+                return Err(format!("depth changes from {} to {depth}", self.depth).into());
             }
             self.depth = depth;
             self.book = SimulatedBook::default();
@@ -177,7 +182,9 @@ impl Reader {
         self.book.take_changes();
         let found = checksum(&self.book.top_levels(10));
         if let Some(sent) = book.checksum.filter(|sent| *sent != found) {
-            return Err(format!("checksum {sent} is sent, {found} is found: a frame is missing"));
+            return Err(
+                format!("checksum {sent} is sent, {found} is found: a frame is missing").into()
+            );
         }
         let since = recv_ns.saturating_sub(self.last_ns.unwrap_or(recv_ns));
         let after_ns = if self.frames.is_empty() { LOOP_GAP_NS } else { since.min(PAUSE_NS_MAX) };
@@ -186,27 +193,20 @@ impl Reader {
         Ok(())
     }
 
-    fn levels(&self, levels: &[WireLevel]) -> Result<Vec<PriceAndQuantity>, String> {
-        levels.iter().map(|level| self.level(level)).collect()
-    }
-
-    fn level(&self, level: &WireLevel) -> Result<PriceAndQuantity, String> {
+    fn levels(&self, levels: &[WireLevel]) -> Result<Vec<PriceAndQuantity>, LineError> {
+        let Pair { price_decimals, qty_decimals, .. } = *self.pair;
         let number = |raw: &RawValue, decimals| {
             parse_fixed(raw.get(), decimals)
                 .ok_or_else(|| format!("{} does not fit {decimals} decimals", raw.get()))
         };
-        Ok((
-            number(level.price, self.pair.price_decimals)?,
-            number(level.qty, self.pair.qty_decimals)?,
-        ))
+        let level =
+            |it: &WireLevel| Ok((number(it.price, price_decimals)?, number(it.qty, qty_decimals)?));
+        levels.iter().map(level).collect()
     }
 
     fn finish(self) -> Option<Tape> {
-        (!self.frames.is_empty()).then_some(Tape {
-            depth: self.depth,
-            frames: self.frames,
-            next: 0,
-        })
+        let Self { depth, frames, .. } = self;
+        (!frames.is_empty()).then_some(Tape { depth, frames, next: 0 })
     }
 }
 

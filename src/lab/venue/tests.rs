@@ -6,7 +6,7 @@ mod worker;
 
 use super::*;
 use crate::http;
-use crate::protocol::{VenueFault, VenueFaultResponse, VenueStatus};
+use crate::protocol::{ListedTrade, VenueFault, VenueFaultResponse, VenueStatus};
 use cryptorun_platform::clock::SystemClock;
 
 /// A generous timeout that only detects hangs.
@@ -33,22 +33,18 @@ async fn start(frames: Option<PathBuf>) -> RunningVenue {
     start_with((ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT), busy_market(400), frames).await
 }
 
+async fn start_with_slow_books() -> RunningVenue {
+    start_with((ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT), busy_market(20), None).await
+}
+
 async fn start_with(
     (websocket, rest): (SocketAddr, SocketAddr),
     shape: MarketShape,
     frames: Option<PathBuf>,
 ) -> RunningVenue {
-    let (name, clock) = ("kraken".into(), Arc::new(SystemClock));
-    let settings = VenueSimulatorSettings {
-        name,
-        websocket,
-        rest,
-        control: ANY_LOOPBACK_PORT,
-        seed: 42,
-        shape,
-        frames,
-        clock,
-    };
+    let (name, clock, control) = ("kraken".into(), Arc::new(SystemClock), ANY_LOOPBACK_PORT);
+    let settings =
+        VenueSimulatorSettings { name, websocket, rest, control, seed: 42, shape, frames, clock };
     let venue = VenueSimulator::bind(settings).await.unwrap();
     let [websocket, rest, control] = venue.addresses().unwrap();
     let stop = CancellationToken::new();
@@ -64,6 +60,14 @@ impl RunningVenue {
 
     async fn fault(&self, fault: VenueFault) -> VenueFaultResponse {
         http::post(self.control, "/fault", &fault, TIMEOUT).await.unwrap()
+    }
+
+    /// Returns the BTC/USD trades of the last `span`, from the control API's reference list.
+    async fn recent_trades(&self, exchange: Exchange, span: Duration) -> Vec<ListedTrade> {
+        let from_us = (std::time::UNIX_EPOCH.elapsed().unwrap() - span).as_micros();
+        let (name, to_us) = (exchange.name(), u64::MAX);
+        let path = format!("/trades?venue={name}&symbol=BTC/USD&from_us={from_us}&to_us={to_us}");
+        http::get(self.control, &path, TIMEOUT).await.unwrap()
     }
 
     async fn status(&self) -> VenueStatus {

@@ -52,13 +52,8 @@ pub struct PathSettings {
 impl PathSettings {
     /// Returns the settings for both directions of a link with round-trip time `rtt`.
     pub fn both_directions(a: &str, b: &str, rtt: Duration, bandwidth: Option<u64>) -> [Self; 2] {
-        let one = |from: &str, to: &str| Self {
-            from: from.into(),
-            to: to.into(),
-            delay: rtt / 2,
-            bandwidth,
-        };
-        [one(a, b), one(b, a)]
+        let one = |from, to| Self { from, to, delay: rtt / 2, bandwidth };
+        [one(a.into(), b.into()), one(b.into(), a.into())]
     }
 }
 
@@ -115,12 +110,8 @@ impl Wan {
     pub async fn bind(settings: WanSettings) -> Result<Self, WanError> {
         let mut paths = BTreeMap::new();
         for path in settings.paths {
-            let PathSettings { from, to, delay, bandwidth } = path;
-            let key = (from.clone(), to.clone());
-            paths.insert(
-                key,
-                Arc::new(WanPath::new(from, to, delay, bandwidth, settings.clock.clone())),
-            );
+            let key = (path.from.clone(), path.to.clone());
+            paths.insert(key, Arc::new(WanPath::new(path, settings.clock.clone())));
         }
         let mut routes = Vec::new();
         let mut shown: BTreeMap<_, Vec<RouteStatus>> = BTreeMap::new();
@@ -191,13 +182,8 @@ async fn serve_route(
         };
         match accepted {
             Ok((near, _)) => {
-                connections.spawn(relay::relay(
-                    near,
-                    target,
-                    paths.clone(),
-                    hold_bytes,
-                    shutdown.clone(),
-                ));
+                let stop = shutdown.clone();
+                connections.spawn(relay::relay(near, target, paths.clone(), hold_bytes, stop));
             }
             Err(error) => {
                 tracing::warn!(link = paths.forward.id(), %error, "cannot accept");
@@ -226,31 +212,27 @@ impl Links {
         self.0.paths.iter().map(with_routes).collect()
     }
 
-    pub fn apply(&self, act: &LinkCommand) -> Result<LinksChanged, WanError> {
-        let mut changed = Vec::new();
-        match act {
+    pub fn apply(&self, command: &LinkCommand) -> Result<LinksChanged, WanError> {
+        let mut paths = match command {
             LinkCommand::Cut { a, b, direction } => {
-                for path in self.select_paths(Some(a), b.as_deref(), *direction)? {
-                    if path.cut() {
-                        changed.push(path.id());
-                    }
-                }
+                self.select_paths(Some(a), b.as_deref(), *direction)
             }
             LinkCommand::Heal { a, b, direction } => {
-                for path in self.select_paths(a.as_deref(), b.as_deref(), *direction)? {
-                    if path.heal() {
-                        changed.push(path.id());
-                    }
-                }
+                self.select_paths(a.as_deref(), b.as_deref(), *direction)
             }
-            LinkCommand::Delay { a, b, rtt_us } => {
-                for path in self.select_paths(Some(a), b.as_deref(), Direction::Both)? {
-                    path.set_delay(Duration::from_micros(rtt_us / 2));
-                    changed.push(path.id());
-                }
+            LinkCommand::Delay { a, b, .. } => {
+                self.select_paths(Some(a), b.as_deref(), Direction::Both)
+            }
+        }?;
+        match command {
+            LinkCommand::Cut { .. } => paths.retain(|path| path.cut()),
+            LinkCommand::Heal { .. } => paths.retain(|path| path.heal()),
+            LinkCommand::Delay { rtt_us, .. } => {
+                paths.iter().for_each(|path| path.set_delay(Duration::from_micros(rtt_us / 2)));
             }
         }
-        tracing::info!(?act, ?changed, "links acted on");
+        let changed: Vec<_> = paths.iter().map(|path| path.id()).collect();
+        tracing::info!(act = ?command, ?changed, "links acted on");
         Ok(LinksChanged { changed })
     }
 
@@ -280,17 +262,12 @@ impl Links {
         }
         let is = |wanted: Option<&str>, region: &str| wanted.is_none_or(|name| name == region);
         let forward = |from: &str, to: &str| is(a, from) && is(b, to);
-        let chosen: Vec<_> = self
-            .0
-            .paths
-            .iter()
-            .filter(|((from, to), _)| match direction {
-                Direction::Both => forward(from, to) || forward(to, from),
-                Direction::AToB => forward(from, to),
-                Direction::BToA => forward(to, from),
-            })
-            .map(|(_, path)| path)
-            .collect();
+        let is_chosen = |path: &&Arc<WanPath>| match direction {
+            Direction::Both => forward(&path.from, &path.to) || forward(&path.to, &path.from),
+            Direction::AToB => forward(&path.from, &path.to),
+            Direction::BToA => forward(&path.to, &path.from),
+        };
+        let chosen: Vec<_> = self.0.paths.values().filter(is_chosen).collect();
         if chosen.is_empty() {
             let name = |region: Option<&str>| region.unwrap_or("any region").to_owned();
             return Err(WanError::NoLink { a: name(a), b: name(b) });

@@ -1,9 +1,11 @@
 //! One direction of a link between two regions: its delay, its bandwidth and whether it is cut.
 
+use super::PathSettings;
 use crate::protocol::LinkStatus;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::lock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -38,13 +40,8 @@ struct Outages {
 }
 
 impl WanPath {
-    pub fn new(
-        from: String,
-        to: String,
-        delay: Duration,
-        bandwidth: Option<u64>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
+    pub fn new(settings: PathSettings, clock: Arc<dyn Clock>) -> Self {
+        let PathSettings { from, to, delay, bandwidth } = settings;
         let opened = BootTime::default();
         let state = watch::Sender::new(State { delay, bandwidth, cut: false, opened });
         Self {
@@ -148,8 +145,4 @@ impl WanPath {
             routes: Vec::new(),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -84,10 +84,9 @@ async fn try_relay(
     let earliest = accepted + paths.forward.delay() + paths.back.delay() + paths.forward.delay();
     let (to_far, for_far) = mpsc::channel(CHUNKS_MAX);
     let ended = CancellationToken::new();
-    let collecting = tokio::spawn(run_until_cancelled(
-        read_chunks(near_read, to_far, paths.forward.clone(), earliest, hold_bytes, ended.clone()),
-        dead.clone(),
-    ));
+    let forward =
+        read_chunks(near_read, to_far, paths.forward.clone(), earliest, hold_bytes, ended.clone());
+    let collecting = tokio::spawn(dead.clone().run_until_cancelled_owned(forward));
     tokio::select! {
         arrived = wait_for_arrival(&paths.forward, &mut timer, accepted + paths.forward.delay()) => arrived?,
         // The client gave up during a cut before its SYN arrived, so the target never sees the connection.
@@ -110,31 +109,15 @@ async fn try_relay(
     let (far_read, far_write) = far.into_split();
     let (to_near, for_near) = mpsc::channel(CHUNKS_MAX);
     let back_timer = Timer::new()?;
-    let back = paths.back.clone();
-    let start = BootTime::default();
-    tokio::join!(
-        async {
-            let _ = collecting.await;
-        },
-        run_until_cancelled(
-            read_chunks(
-                far_read,
-                to_near,
-                back.clone(),
-                start,
-                hold_bytes,
-                CancellationToken::new()
-            ),
-            dead.clone()
-        ),
-        run_until_cancelled(
-            deliver_chunks(for_far, far_write, paths.forward.clone(), timer, dead.clone()),
-            dead.clone()
-        ),
-        run_until_cancelled(
-            deliver_chunks(for_near, near_write, back, back_timer, dead.clone()),
-            dead.clone()
-        ),
+    let (start, ended) = (BootTime::default(), CancellationToken::new());
+    let read_back = read_chunks(far_read, to_near, paths.back.clone(), start, hold_bytes, ended);
+    let deliver_forward = deliver_chunks(for_far, far_write, paths.forward, timer, dead.clone());
+    let deliver_back = deliver_chunks(for_near, near_write, paths.back, back_timer, dead.clone());
+    let _ = tokio::join!(
+        collecting,
+        dead.run_until_cancelled(read_back),
+        dead.run_until_cancelled(deliver_forward),
+        dead.run_until_cancelled(deliver_back),
     );
     Ok(())
 }
@@ -253,13 +236,6 @@ impl Drop for HeldBytesGuard<'_> {
                 self.path.held_bytes.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
             }
         }
-    }
-}
-
-async fn run_until_cancelled(pump: impl Future<Output = ()>, dead: CancellationToken) {
-    tokio::select! {
-        () = dead.cancelled() => {}
-        () = pump => {}
     }
 }
 

@@ -1,11 +1,11 @@
 //! Kraken WebSocket v2 messages as text, in the field order the venue uses.
 
-use crate::venue::book::{BookLevels, push_levels};
-use crate::venue::pair::{Pair, push_fixed};
+use crate::venue::book::{BookLevels, PriceAndQuantity};
+use crate::venue::pair::{Pair, format_fixed};
 use crate::venue::profile::PairListingStatus;
 use crate::venue::schedule::SimulatedTrade;
 use crate::venue::stamp::rfc3339;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 pub const HEARTBEAT: &str = r#"{"channel":"heartbeat"}"#;
 
@@ -29,62 +29,37 @@ pub fn status(connection: u64, is_in_maintenance: bool) -> String {
 }
 
 pub fn book(pair: &Pair, kind: &str, window: &BookLevels, checksum: u32, at_us: u64) -> String {
-    let mut out = String::with_capacity(160 + 48 * (window.bids.len() + window.asks.len()));
-    out.push_str(r#"{"channel":"book","type":""#);
-    out.push_str(kind);
-    out.push_str(r#"","data":[{"symbol":""#);
-    out.push_str(pair.symbol);
-    out.push_str(r#"","bids":"#);
-    push_levels(&mut out, pair, &window.bids);
-    out.push_str(r#","asks":"#);
-    push_levels(&mut out, pair, &window.asks);
-    out.push_str(&format!(r#","checksum":{checksum}"#));
-    out.push_str(r#","timestamp":""#);
-    out.push_str(&rfc3339(at_us));
-    out.push_str("\"}]}");
-    out
+    let (symbol, time) = (pair.symbol, rfc3339(at_us));
+    let side = |levels: &[PriceAndQuantity]| {
+        let level = |&(price, qty): &PriceAndQuantity| {
+            let price = format_fixed(price, pair.price_decimals);
+            format!(r#"{{"price":{price},"qty":{}}}"#, format_fixed(qty, pair.qty_decimals))
+        };
+        levels.iter().map(level).collect::<Vec<_>>().join(",")
+    };
+    let (bids, asks) = (side(&window.bids), side(&window.asks));
+    format!(
+        r#"{{"channel":"book","type":"{kind}","data":[{{"symbol":"{symbol}","bids":[{bids}],"asks":[{asks}],"checksum":{checksum},"timestamp":"{time}"}}]}}"#
+    )
 }
 
 pub fn trades(pair: &Pair, kind: &str, trades: &[SimulatedTrade]) -> String {
-    let mut out = String::with_capacity(64 + 160 * trades.len());
-    out.push_str(r#"{"channel":"trade","type":""#);
-    out.push_str(kind);
-    out.push_str(r#"","data":["#);
-    for (index, trade) in trades.iter().enumerate() {
-        if index > 0 {
-            out.push(',');
-        }
-        out.push_str(r#"{"symbol":""#);
-        out.push_str(pair.symbol);
-        out.push_str(if trade.buy {
-            r#"","side":"buy","price":"#
-        } else {
-            r#"","side":"sell","price":"#
-        });
-        push_fixed(&mut out, trade.price, trade.price_decimals);
-        out.push_str(r#","qty":"#);
-        push_fixed(&mut out, trade.qty, pair.qty_decimals);
-        out.push_str(if trade.market {
-            r#","ord_type":"market""#
-        } else {
-            r#","ord_type":"limit""#
-        });
-        out.push_str(r#","trade_id":"#);
-        out.push_str(&trade.id.to_string());
-        out.push_str(r#","timestamp":""#);
-        out.push_str(&rfc3339(trade.at_us));
-        out.push_str("\"}");
-    }
-    out.push_str("]}");
-    out
+    let row = |trade: &SimulatedTrade| {
+        let (symbol, id, time) = (pair.symbol, trade.id, rfc3339(trade.at_us));
+        let price = format_fixed(trade.price, trade.price_decimals);
+        let qty = format_fixed(trade.qty, pair.qty_decimals);
+        let side = if trade.buy { "buy" } else { "sell" };
+        let order = if trade.market { "market" } else { "limit" };
+        format!(
+            r#"{{"symbol":"{symbol}","side":"{side}","price":{price},"qty":{qty},"ord_type":"{order}","trade_id":{id},"timestamp":"{time}"}}"#
+        )
+    };
+    let rows = trades.iter().map(row).collect::<Vec<_>>().join(",");
+    format!(r#"{{"channel":"trade","type":"{kind}","data":[{rows}]}}"#)
 }
 
 pub fn instruments(kind: &str, listing: &[(Pair, PairListingStatus)]) -> String {
-    let unit = |decimals: u8| {
-        let mut text = String::new();
-        push_fixed(&mut text, 1, decimals);
-        text
-    };
+    let unit = |decimals| format_fixed(1, decimals);
     let mut assets: Vec<String> = Vec::new();
     let mut pairs: Vec<String> = Vec::new();
     for (name, precision, display) in [("USD", 4, 2), ("BTC", 10, 5), ("ETH", 10, 5)] {
@@ -139,16 +114,12 @@ impl Envelope {
         self.wrap(json!({ "method": "pong" }))
     }
 
-    fn wrap(&self, response: Value) -> String {
-        let mut response = match response {
-            Value::Object(response) => response,
-            other => Map::from_iter([("result".to_string(), other)]),
-        };
-        response.insert("time_in".into(), rfc3339(self.in_us).into());
-        response.insert("time_out".into(), rfc3339(self.out_us).into());
+    fn wrap(&self, mut response: Value) -> String {
+        response["time_in"] = rfc3339(self.in_us).into();
+        response["time_out"] = rfc3339(self.out_us).into();
         if let Some(req_id) = self.req_id {
-            response.insert("req_id".into(), req_id.into());
+            response["req_id"] = req_id.into();
         }
-        Value::Object(response).to_string()
+        response.to_string()
     }
 }

@@ -5,11 +5,9 @@ use crate::protocol::Exchange::Kraken;
 use crate::venue::book::PriceAndQuantity;
 use crate::venue::limits::Limit;
 use crate::venue::market::{SimulatedBookSnapshot, SimulatedMarket, TradeListRow};
-use crate::venue::pair::{
-    PAIRS, Pair, REST_PRICE_DECIMALS, format_fixed, index_by_rest_name, push_fixed,
-};
+use crate::venue::pair::{PAIRS, Pair, REST_PRICE_DECIMALS, format_fixed, index_by_rest_name};
 use crate::venue::rest::{BAD_QTY, Cost, Params};
-use crate::venue::shared::SimulatorState;
+use crate::venue::shared::{SharedState, SimulatorState};
 use crate::venue::stamp::{rfc1123, rfc3339};
 use axum::Router;
 use axum::extract::{Query, State};
@@ -20,7 +18,25 @@ use std::sync::Arc;
 
 const TRADES_MAX: u64 = 1_000;
 const DEPTH_MAX: usize = 500;
-const UNKNOWN_PAIR: &str = "EQuery:Unknown asset pair";
+
+/// An invalid request, displayed as Kraken's error code.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("EQuery:Unknown asset pair")]
+    UnknownPair,
+    #[error("EGeneral:Invalid arguments")]
+    NoPair,
+    #[error("EGeneral:Invalid arguments:{0}")]
+    Invalid(&'static str),
+}
+
+impl IntoResponse for RequestError {
+    fn into_response(self) -> Response {
+        error_response(&self.to_string())
+    }
+}
+
+type Reply = Result<Response, RequestError>;
 
 pub fn routes() -> Router<Arc<SimulatorState>> {
     Router::new()
@@ -48,20 +64,15 @@ async fn get_system_status(State(shared): State<Arc<SimulatorState>>) -> Respons
     success_response(format!(r#"{{"status":"{status}","timestamp":"{now}"}}"#))
 }
 
-async fn asset_pairs(
-    State(shared): State<Arc<SimulatorState>>,
-    Query(params): Query<Params>,
-) -> Response {
+async fn asset_pairs(State(shared): SharedState, Query(params): Query<Params>) -> Reply {
     let mut wanted = shared.market(Kraken).listing();
     if let Some(names) = params.get("pair") {
         let listed = |name| {
             let symbol = PAIRS[index_by_rest_name(name)?].symbol;
             wanted.iter().find(|(pair, _)| pair.symbol == symbol).copied()
         };
-        let Some(named) = names.split(',').map(listed).collect() else {
-            return error_response(UNKNOWN_PAIR);
-        };
-        wanted = named;
+        let named: Option<_> = names.split(',').map(listed).collect();
+        wanted = named.ok_or(RequestError::UnknownPair)?;
     }
     let entries: Vec<String> = wanted
         .into_iter()
@@ -81,47 +92,32 @@ async fn asset_pairs(
             )
         })
         .collect();
-    success_response(format!("{{{}}}", entries.join(",")))
+    Ok(success_response(format!("{{{}}}", entries.join(","))))
 }
 
-async fn depth(
-    State(shared): State<Arc<SimulatorState>>,
-    Query(params): Query<Params>,
-) -> Response {
-    let index = match pair_of(&params, shared.market(Kraken)) {
-        Ok(index) => index,
-        Err(refusal) => return error_response(&refusal),
-    };
-    let count = match number_of(&params, "count", 100) {
-        Ok(count) => (count as usize).clamp(1, DEPTH_MAX),
-        Err(refusal) => return error_response(&refusal),
-    };
+async fn depth(State(shared): SharedState, Query(params): Query<Params>) -> Reply {
+    let index = pair_of(&params, shared.market(Kraken))?;
+    let count = (count_of(&params, 100)? as usize).clamp(1, DEPTH_MAX);
     let SimulatedBookSnapshot { pair, window, at_us, .. } =
         shared.market(Kraken).snapshot(index, count);
-    let (pair, second) = (&pair, at_us / 1_000_000);
-    success_response(format!(
-        r#"{{"{}":{{"asks":{},"bids":{}}}}}"#,
-        pair.rest_key,
-        levels(pair, &window.asks, second),
-        levels(pair, &window.bids, second)
-    ))
+    let side = |levels: &[PriceAndQuantity]| {
+        let level = |&(price, qty): &PriceAndQuantity| {
+            let (price, qty) =
+                (rest_price(price, pair.price_decimals), format_fixed(qty, pair.qty_decimals));
+            format!(r#"["{price}","{qty}",{}]"#, at_us / 1_000_000)
+        };
+        levels.iter().map(level).collect::<Vec<_>>().join(",")
+    };
+    let (key, asks, bids) = (pair.rest_key, side(&window.asks), side(&window.bids));
+    Ok(success_response(format!(r#"{{"{key}":{{"asks":[{asks}],"bids":[{bids}]}}}}"#)))
 }
 
-async fn trades(
-    State(shared): State<Arc<SimulatorState>>,
-    Query(params): Query<Params>,
-) -> Response {
-    let index = match pair_of(&params, shared.market(Kraken)) {
-        Ok(index) => index,
-        Err(refusal) => return error_response(&refusal),
-    };
-    let count = match number_of(&params, "count", TRADES_MAX) {
-        Ok(count) => count.clamp(1, TRADES_MAX),
-        Err(refusal) => return error_response(&refusal),
-    };
+async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Reply {
     let market = shared.market(Kraken);
+    let index = pair_of(&params, market)?;
+    let count = count_of(&params, TRADES_MAX)?.clamp(1, TRADES_MAX);
     let rows = match params.get("since").map(|since| since_ns(since)) {
-        Some(None) => return error_response("EGeneral:Invalid arguments:since"),
+        Some(None) => return Err(RequestError::Invalid("since")),
         Some(Some(since)) => {
             // At most one trade shares the cursor's microsecond, so fetch one extra row.
             let first = market.first_at(index, since / 1_000);
@@ -130,31 +126,23 @@ async fn trades(
         }
         None => market.newest_rows(index, 1..u64::MAX, count),
     };
-    success_response(trade_page(&PAIRS[index], &rows, params.get("since")))
+    Ok(success_response(trade_page(&PAIRS[index], &rows, params.get("since"))))
 }
 
 /// Formats a page of trades. Its cursor is the last trade's time in nanoseconds, and the next page has only later
 /// trades, so pages never overlap.
 fn trade_page(pair: &Pair, listed: &[TradeListRow], since: Option<&String>) -> String {
-    let mut rows = String::with_capacity(96 * listed.len());
-    let mut cursor = since.cloned().unwrap_or_else(|| "0".into());
-    for TradeListRow { trade, is_bad } in listed {
-        if !rows.is_empty() {
-            rows.push(',');
-        }
-        rows.push_str("[\"");
-        push_rest_price(&mut rows, trade.price, trade.price_decimals);
-        rows.push_str("\",\"");
-        match is_bad {
-            true => rows.push_str(BAD_QTY),
-            false => push_fixed(&mut rows, trade.qty, pair.qty_decimals),
-        }
-        let id = trade.id;
-        let (side, kind) =
-            (if trade.buy { 'b' } else { 's' }, if trade.market { 'm' } else { 'l' });
-        rows.push_str(&format!(r#"",{},"{side}","{kind}","",{id}]"#, as_double(trade.at_ns())));
-        cursor = trade.at_ns().to_string();
-    }
+    let row = |TradeListRow { trade, is_bad }: &TradeListRow| {
+        let price = rest_price(trade.price, trade.price_decimals);
+        let qty = if *is_bad { BAD_QTY.into() } else { format_fixed(trade.qty, pair.qty_decimals) };
+        let side = if trade.buy { 'b' } else { 's' };
+        let kind = if trade.market { 'm' } else { 'l' };
+        let (id, time) = (trade.id, as_double(trade.at_ns()));
+        format!(r#"["{price}","{qty}",{time},"{side}","{kind}","",{id}]"#)
+    };
+    let rows = listed.iter().map(row).collect::<Vec<_>>().join(",");
+    let last = listed.last().map(|row| row.trade.at_ns().to_string());
+    let cursor = last.as_ref().or(since).map_or("0", String::as_str);
     format!(r#"{{"{}":[{rows}],"last":"{cursor}"}}"#, pair.rest_key)
 }
 
@@ -175,37 +163,19 @@ fn since_ns(text: &str) -> Option<u64> {
     number.checked_mul(1_000_000_000)?.checked_add(digits.parse().ok()?)
 }
 
-fn levels(pair: &Pair, levels: &[PriceAndQuantity], second: u64) -> String {
-    let mut out = String::from("[");
-    for (price, qty) in levels {
-        if out.len() > 1 {
-            out.push(',');
-        }
-        out.push_str("[\"");
-        push_rest_price(&mut out, *price, pair.price_decimals);
-        out.push_str("\",\"");
-        push_fixed(&mut out, *qty, pair.qty_decimals);
-        out.push_str(&format!("\",{second}]"));
-    }
-    out.push(']');
-    out
-}
-
-fn push_rest_price(out: &mut String, price: i64, decimals: u8) {
+fn rest_price(price: i64, decimals: u8) -> String {
     let more = u32::from(REST_PRICE_DECIMALS.saturating_sub(decimals));
-    push_fixed(out, price * 10i64.pow(more), REST_PRICE_DECIMALS.max(decimals));
+    format_fixed(price * 10i64.pow(more), REST_PRICE_DECIMALS.max(decimals))
 }
 
-fn pair_of(params: &Params, market: &SimulatedMarket) -> Result<usize, String> {
-    let name = params.get("pair").ok_or("EGeneral:Invalid arguments")?;
-    market.listed(index_by_rest_name(name)).ok_or_else(|| UNKNOWN_PAIR.to_owned())
+fn pair_of(params: &Params, market: &SimulatedMarket) -> Result<usize, RequestError> {
+    let name = params.get("pair").ok_or(RequestError::NoPair)?;
+    market.listed(index_by_rest_name(name)).ok_or(RequestError::UnknownPair)
 }
 
-fn number_of(params: &Params, key: &str, default: u64) -> Result<u64, String> {
-    match params.get(key) {
-        None => Ok(default),
-        Some(text) => text.parse().map_err(|_| format!("EGeneral:Invalid arguments:{key}")),
-    }
+fn count_of(params: &Params, default: u64) -> Result<u64, RequestError> {
+    let count = params.get("count").map_or(Ok(default), |text| text.parse());
+    count.map_err(|_| RequestError::Invalid("count"))
 }
 
 /// Returns an error response. Kraken always responds with 200 and reports failures in `error`.

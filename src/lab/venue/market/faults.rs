@@ -7,6 +7,17 @@ use crate::venue::pair::index_by_symbol;
 use crate::venue::profile::PairListingStatus;
 use std::sync::Arc;
 
+/// The reason that a fault cannot be injected.
+#[derive(Debug, thiserror::Error)]
+pub enum FaultError {
+    #[error("the venue does not trade {0} now")]
+    NotTrading(String),
+    #[error("the book of {0} is a recording; its tick is fixed")]
+    RecordedBook(String),
+    #[error("{0} is not an HTTP error status")]
+    NotAnErrorStatus(u16),
+}
+
 impl SimulatedMarket {
     /// Forwards a fault to every session, in order with the market events.
     pub fn relay_fault(&self, fault: VenueFault) {
@@ -28,8 +39,13 @@ impl SimulatedMarket {
         self.publish(MarketEvent::Maintenance(true));
     }
 
-    /// Starts a fault of one pair. Returns the reason if the fault cannot be applied.
-    pub fn begin_pair_fault(&self, symbol: &str, fault: PairFault, ms: u64) -> Result<(), String> {
+    /// Starts a fault of one pair.
+    pub fn begin_pair_fault(
+        &self,
+        symbol: &str,
+        fault: PairFault,
+        ms: u64,
+    ) -> Result<(), FaultError> {
         let mut state = self.lock();
         let now_us = self.advance_locked(&mut state);
         let listed = find_trading_pair(&mut state, symbol)?;
@@ -57,7 +73,7 @@ impl SimulatedMarket {
                 }
             }
             PairFault::TickSize if matches!(listed.source, BookSource::Recorded(_)) => {
-                return Err(format!("the book of {symbol} is a recording; its tick is fixed"));
+                return Err(FaultError::RecordedBook(symbol.to_owned()));
             }
             PairFault::TickSize => {
                 listed.schedule.coarsen(now_us + 1..until_us);
@@ -69,7 +85,7 @@ impl SimulatedMarket {
     }
 
     /// Leaves `ids` ids unused before the pair's next trade.
-    pub fn skip_ids(&self, symbol: &str, ids: u32) -> Result<(), String> {
+    pub fn skip_ids(&self, symbol: &str, ids: u32) -> Result<(), FaultError> {
         let mut state = self.lock();
         self.advance_locked(&mut state);
         let listed = find_trading_pair(&mut state, symbol)?;
@@ -106,10 +122,13 @@ impl SimulatedMarket {
     }
 }
 
-fn find_trading_pair<'a>(state: &'a mut State, symbol: &str) -> Result<&'a mut ListedPair, String> {
+fn find_trading_pair<'a>(
+    state: &'a mut State,
+    symbol: &str,
+) -> Result<&'a mut ListedPair, FaultError> {
     let listed = index_by_symbol(symbol).and_then(|index| state.pairs.get_mut(index));
     let listed = listed.filter(|it| it.listing_status == PairListingStatus::Trading);
-    listed.ok_or_else(|| format!("the venue does not trade {symbol} now"))
+    listed.ok_or_else(|| FaultError::NotTrading(symbol.to_owned()))
 }
 
 fn pause(listed: &mut ListedPair, now_us: u64, ms: u64) {

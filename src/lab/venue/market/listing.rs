@@ -184,15 +184,8 @@ impl ListedPair {
             };
             let (index, pair, step) = (self.index, self.pair, self.step);
             let checksum = checksum(&self.book.top_levels(10));
-            (changes != BookLevels::default()).then_some(SimulatedBookFrame {
-                index,
-                pair,
-                depth,
-                step,
-                at_us,
-                checksum,
-                changes,
-            })
+            let frame = SimulatedBookFrame { index, pair, depth, step, at_us, checksum, changes };
+            (frame.changes != BookLevels::default()).then_some(frame)
         };
         before.into_iter().filter_map(frame).collect()
     }

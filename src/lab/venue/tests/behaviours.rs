@@ -1,6 +1,6 @@
 //! Tests that the simulator reproduces the behaviours of real venues, on both WebSocket and REST.
 
-use super::{ANY_LOOPBACK_PORT, RunningVenue, TIMEOUT, busy_market, start_with};
+use super::{RunningVenue, TIMEOUT, start_with_slow_books as start};
 use crate::http::{self, LabHttpError};
 use crate::protocol::{Exchange, ListedTrade, PairFault, VenueFault};
 use futures_util::{SinkExt, StreamExt};
@@ -126,19 +126,12 @@ async fn rest_page_ids(venue: &RunningVenue, exchange: Exchange, pair: &[ListedT
 
 /// Returns the trade with this id and the next one, from the control API's reference list.
 async fn neighbours(venue: &RunningVenue, exchange: Exchange, id: u64) -> Vec<ListedTrade> {
-    let from_us = (std::time::UNIX_EPOCH.elapsed().unwrap() - TIMEOUT).as_micros();
-    let name = exchange.name();
-    let path = format!("/trades?venue={name}&symbol=BTC/USD&from_us={from_us}&to_us={}", u64::MAX);
-    let listed: Vec<ListedTrade> = http::get(venue.control, &path, TIMEOUT).await.unwrap();
+    let listed = venue.recent_trades(exchange, TIMEOUT).await;
     listed.into_iter().skip_while(|trade| trade.id != id).take(2).collect()
 }
 
 fn btc_fault(venue: Exchange, kind: PairFault, ms: u64) -> VenueFault {
     VenueFault::Pair { venue, symbol: "BTC/USD".into(), kind, ms }
-}
-
-async fn start() -> RunningVenue {
-    start_with((ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT), busy_market(20), None).await
 }
 
 #[tokio::test]
@@ -187,11 +180,8 @@ async fn silent_trades_are_listed_until_the_history_is_forgotten() {
         let (before, after) = stream.next_id_jump(last).await;
         assert!(after > before + 10, "{exchange:?}: {before}, {after}");
         let pair = neighbours(&venue, exchange, before).await;
-        assert_eq!(
-            rest_page_ids(&venue, exchange, &pair).await,
-            [before, before + 1],
-            "{exchange:?}"
-        );
+        let listed = rest_page_ids(&venue, exchange, &pair).await;
+        assert_eq!(listed, [before, before + 1], "{exchange:?}");
         venue.fault(btc_fault(exchange, PairFault::ForgetHistory, 0)).await;
         let listed = rest_page_ids(&venue, exchange, &pair).await;
         assert!(listed.iter().all(|id| *id >= after), "{exchange:?}: {listed:?}");
@@ -224,10 +214,8 @@ async fn blocked_region_is_rejected_and_others_get_dated_responses() {
         let request = format!("GET {}&client=two HTTP/1.0\r\n\r\n", trades_path(exchange));
         socket.write_all(request.as_bytes()).await.unwrap();
         socket.read_to_string(&mut response).await.unwrap();
-        assert!(
-            response.starts_with("HTTP/1.0 200") && response.contains("\r\ndate: "),
-            "{response}"
-        );
+        assert!(response.starts_with("HTTP/1.0 200"), "{response}");
+        assert!(response.contains("\r\ndate: "), "{response}");
     }
     venue.stop().await;
 }
@@ -257,10 +245,8 @@ async fn kraken_refuses_a_burst_and_binance_ignores_a_long_message() {
         kraken.send(json!({ "method": "ping", "req_id": req_id })).await;
     }
     let refusal = kraken.read_until(|frame| frame["success"] == false).await;
-    assert_eq!(
-        (&refusal["error"], &refusal["symbol"]),
-        (&"Exceeded msg rate".into(), &Value::Null)
-    );
+    assert_eq!(refusal["error"], "Exceeded msg rate");
+    assert_eq!(refusal["symbol"], Value::Null);
     assert!(refusal["req_id"].as_u64() > Some(15), "{refusal}");
 
     let mut binance = Stream::open(&venue, Exchange::Binance, "one").await.unwrap();

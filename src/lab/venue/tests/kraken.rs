@@ -12,6 +12,12 @@ use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
+/// Returns a request for `channel`. `more` continues its parameters.
+fn request(method: &str, channel: &str, symbol: &str, more: &str) -> String {
+    let params = format!(r#"{{"channel":"{channel}","symbol":["{symbol}"]{more}}}"#);
+    format!(r#"{{"method":"{method}","params":{params},"req_id":7}}"#)
+}
+
 impl RunningVenue {
     async fn client(&self, name: &str) -> Client {
         let url = format!("ws://{}/v2?client={name}", self.websocket);
@@ -77,10 +83,7 @@ impl Client {
     }
 
     async fn subscribe(&mut self, channel: &str, more: &str) -> Value {
-        self.send(&format!(
-            r#"{{"method":"subscribe","params":{{"channel":"{channel}","symbol":["BTC/USD"]{more}}},"req_id":7}}"#
-        ))
-        .await;
+        self.send(&request("subscribe", channel, "BTC/USD", more)).await;
         let ack = self.next().await;
         assert_eq!((&ack["success"], &ack["req_id"]), (&true.into(), &7.into()), "{ack}");
         ack
@@ -263,11 +266,9 @@ async fn rows(venue: &RunningVenue, query: &str) -> Vec<Value> {
 async fn no_trade_is_older_than_an_earlier_timestamp() {
     let venue = start(None).await;
     let mut client = venue.client("one").await;
-    client
-        .send(
-            r#"{"method":"subscribe","params":{"channel":"trade","symbol":["BTC/USD","ETH/USD"]}}"#,
-        )
-        .await;
+    let both =
+        r#"{"method":"subscribe","params":{"channel":"trade","symbol":["BTC/USD","ETH/USD"]}}"#;
+    client.send(both).await;
     // Trades of two pairs may share a timestamp, but each must be later than any time in an earlier response.
     let (mut response_time, mut latest) = (String::new(), String::new());
     let (mut trades, mut times) = (0, 0);
@@ -298,27 +299,16 @@ async fn no_trade_is_older_than_an_earlier_timestamp() {
 async fn invalid_requests_get_krakens_error_messages() {
     let venue = start(None).await;
     let mut client = venue.client("one").await;
+    let book = |symbol, more| request("subscribe", "book", symbol, more);
     for (request, error) in [
-        ("what?", "Malformed request"),
-        (r#"{"method":"buy"}"#, "Event(s) not found"),
-        (
-            r#"{"method":"subscribe","params":{"channel":"book","symbol":["XBT/USD"]}}"#,
-            "Currency pair not supported XBT/USD",
-        ),
-        (
-            r#"{"method":"subscribe","params":{"channel":"book","symbol":["BTC/USD"],"depth":11}}"#,
-            "Subscription depth not supported",
-        ),
-        (
-            r#"{"method":"unsubscribe","params":{"channel":"book","symbol":["BTC/USD"]}}"#,
-            "Subscription Not Found",
-        ),
-        (
-            r#"{"method":"subscribe","params":{"channel":"gossip","symbol":["BTC/USD"]}}"#,
-            "Channel not supported gossip",
-        ),
+        ("what?".to_owned(), "Malformed request"),
+        (r#"{"method":"buy"}"#.to_owned(), "Event(s) not found"),
+        (book("XBT/USD", ""), "Currency pair not supported XBT/USD"),
+        (book("BTC/USD", r#","depth":11"#), "Subscription depth not supported"),
+        (request("unsubscribe", "book", "BTC/USD", ""), "Subscription Not Found"),
+        (request("subscribe", "gossip", "BTC/USD", ""), "Channel not supported gossip"),
     ] {
-        client.send(request).await;
+        client.send(&request).await;
         let response = client.next().await;
         assert_eq!(response["error"], error, "{request}");
         assert_eq!(response["success"], false);
@@ -337,9 +327,7 @@ async fn invalid_requests_get_krakens_error_messages() {
     assert_eq!(client.next().await["channel"], "heartbeat");
 
     client.subscribe("book", "").await;
-    client
-        .send(r#"{"method":"unsubscribe","params":{"channel":"book","symbol":["BTC/USD"]}}"#)
-        .await;
+    client.send(&request("unsubscribe", "book", "BTC/USD", "")).await;
     while client.next().await["method"] != "unsubscribe" {}
     assert_eq!(client.next().await["channel"], "heartbeat");
     venue.stop().await;
@@ -348,10 +336,8 @@ async fn invalid_requests_get_krakens_error_messages() {
 #[tokio::test]
 async fn rest_responses_have_krakens_format() {
     let venue = start(None).await;
-    assert_eq!(
-        venue.rest("/0/public/Trades?pair=XBTEUR").await["error"][0],
-        "EQuery:Unknown asset pair"
-    );
+    let unknown = venue.rest("/0/public/Trades?pair=XBTEUR").await;
+    assert_eq!(unknown["error"][0], "EQuery:Unknown asset pair");
     assert_eq!(venue.rest("/0/public/SystemStatus").await["result"]["status"], "online");
     assert!(venue.rest("/0/public/Time").await["result"]["unixtime"].as_u64() > Some(1 << 30));
     let pairs = venue.rest("/0/public/AssetPairs?pair=XBTUSD,ETHUSD").await;
@@ -387,7 +373,7 @@ async fn faults_affect_only_the_named_client_and_are_counted() {
     }
     assert_eq!((spared.verifier.bad_checksums, spared.verifier.trades_missing), (0, 0));
     assert_eq!(hit.verifier.bad_checksums, 2);
-    let status: VenueStatus = http::get(venue.control, "/status", TIMEOUT).await.unwrap();
+    let status = venue.status().await;
     assert_eq!(status.faults.checksums_corrupted, 2);
     assert_eq!(status.faults.trade_frames_dropped, 3);
     assert_eq!(status.faults.trades_dropped, hit.verifier.trades_missing);
@@ -405,10 +391,7 @@ async fn faults_affect_only_the_named_client_and_are_counted() {
 impl Client {
     /// Subscribes while frames of another channel arrive.
     async fn subscribe_while_reading(&mut self, channel: &str) {
-        self.send(&format!(
-            r#"{{"method":"subscribe","params":{{"channel":"{channel}","symbol":["BTC/USD"]}}}}"#
-        ))
-        .await;
+        self.send(&request("subscribe", channel, "BTC/USD", "")).await;
         while self.next_verified().await["method"] != "subscribe" {}
     }
 
@@ -449,11 +432,7 @@ async fn recording_loops_with_valid_checksums() {
     let venue = start(Some(file.path().to_path_buf())).await;
     let mut client = venue.client("one").await;
     let mut shallower = venue.client("two").await;
-    shallower
-        .send(
-            r#"{"method":"subscribe","params":{"channel":"book","symbol":["BTC/USD"],"depth":25}}"#,
-        )
-        .await;
+    shallower.send(&request("subscribe", "book", "BTC/USD", r#","depth":25"#)).await;
     assert_eq!(shallower.next().await["error"], "Subscription depth not supported");
     client.subscribe("book", "").await;
     let mut book = TextBook::default();
@@ -465,7 +444,7 @@ async fn recording_loops_with_valid_checksums() {
         }
         right += 1;
     }
-    let status: VenueStatus = http::get(venue.control, "/status", TIMEOUT).await.unwrap();
+    let status = venue.status().await;
     assert_eq!(status.pairs["BTC/USD"].book, "recorded");
     assert_eq!(status.pairs["ETH/USD"].book, "generated");
     venue.stop().await;

@@ -1,8 +1,9 @@
 //! Tests of the worker's real venue connections against the simulator.
 
-use super::{ANY_LOOPBACK_PORT, RunningVenue, TIMEOUT, busy_market, start, start_with};
-use crate::http;
-use crate::protocol::{Exchange, ListedTrade, PairFault, VenueChannel, VenueFault};
+use super::{
+    ANY_LOOPBACK_PORT, RunningVenue, TIMEOUT, busy_market, start, start_with, start_with_slow_books,
+};
+use crate::protocol::{Exchange, PairFault, VenueChannel, VenueFault};
 use crate::venue::{MarketShape, PAIRS, PairListingStatus};
 use cryptorun_platform::Platform;
 use cryptorun_platform::dial::TcpDial;
@@ -16,6 +17,7 @@ use cryptorun_worker::ingest::settings::VenueSettings;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -38,10 +40,6 @@ struct Worker {
 
 fn connect_worker(venue: &RunningVenue) -> Worker {
     connect_worker_as(venue, Exchange::Kraken, "us-east-1", 2)
-}
-
-async fn start_with_slow_books() -> RunningVenue {
-    start_with((ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT), busy_market(20), None).await
 }
 
 fn connect_worker_as(
@@ -69,15 +67,8 @@ fn connect_worker_as(
     .unwrap();
     let stop = CancellationToken::new();
     tokio::spawn(session.run(stop.clone()));
-    Worker {
-        feed,
-        events,
-        btc: "BTC/USD".parse().unwrap(),
-        ids: BTreeSet::new(),
-        gaps: Vec::new(),
-        stop,
-        _disk: disk,
-    }
+    let (btc, ids, gaps) = ("BTC/USD".parse().unwrap(), BTreeSet::new(), Vec::new());
+    Worker { feed, events, btc, ids, gaps, stop, _disk: disk }
 }
 
 impl Worker {
@@ -103,6 +94,15 @@ impl Worker {
         self.feed.report.borrow().clone()
     }
 
+    /// Returns the numbers of passed and failed checksums of BTC/USD.
+    fn checksum_counts(&self) -> (u64, u64) {
+        let report = self.report();
+        report
+            .symbols
+            .get(&self.btc)
+            .map_or((0, 0), |it| (it.checksums_passed, it.checksums_failed))
+    }
+
     /// Returns whether BTC/USD is live, has a quote, and has no missing trade.
     fn is_complete(&self) -> bool {
         let report = self.report();
@@ -121,33 +121,24 @@ impl Worker {
 async fn worker_verifies_frames_and_repairs_drops_and_bad_checksums() {
     let venue = start(None).await;
     let mut worker = connect_worker(&venue);
-    worker.receive_until(|worker| worker.report().btc_checksum_counts().0 > 200).await;
-    assert_eq!(worker.report().btc_checksum_counts().1, 0, "{:#?}", worker.report());
+    worker.receive_until(|worker| worker.checksum_counts().0 > 200).await;
+    assert_eq!(worker.checksum_counts().1, 0, "{:#?}", worker.report());
     assert!(worker.has_every_id() && worker.gaps.is_empty(), "{:?}", worker.gaps);
 
     venue.fault(VenueFault::Drop { channel: VenueChannel::Trade, frames: 4, client: None }).await;
-    worker
-        .receive_until(|worker| {
-            // The four dropped frames may belong to either pair.
-            let closed = |gap: &FeedEvent| {
-                matches!(gap, FeedEvent::GapClosed { gap: FeedGap::Trades(_), .. })
-            };
-            worker.gaps.iter().any(closed) && worker.has_every_id()
-        })
-        .await;
+    // The four dropped frames may belong to either pair.
+    let closed =
+        |it: &FeedEvent| matches!(it, FeedEvent::GapClosed { gap: FeedGap::Trades(_), .. });
+    worker.receive_until(|worker| worker.gaps.iter().any(closed) && worker.has_every_id()).await;
     let lost = worker.gaps.iter().any(|gap| matches!(gap, FeedEvent::GapLost { .. }));
     assert!(!lost, "REST must supply the dropped trades: {:?}", worker.gaps);
 
     worker.gaps.clear();
     venue.fault(VenueFault::CorruptChecksum { frames: 1, client: Some("us-east-1".into()) }).await;
-    worker
-        .receive_until(|worker| {
-            let closed = |gap: &FeedEvent| {
-                matches!(gap, FeedEvent::GapClosed { gap: FeedGap::Book(BookGap::Checksum), .. })
-            };
-            worker.gaps.iter().any(closed)
-        })
-        .await;
+    let closed = |gap: &FeedEvent| {
+        matches!(gap, FeedEvent::GapClosed { gap: FeedGap::Book(BookGap::Checksum), .. })
+    };
+    worker.receive_until(|worker| worker.gaps.iter().any(closed)).await;
     worker.stop.cancel();
     venue.stop().await;
 }
@@ -185,9 +176,7 @@ async fn check_recovery_from_frame_faults(venue: &RunningVenue, exchange: Exchan
             assert!(venue.fault(fault.clone()).await.connections > 0);
             // Count from the venue's last trade, because on a busy machine the worker may be far behind.
             let later = last_listed_id(venue, exchange).await + 50;
-            worker
-                .receive_until(|worker| worker.ids.last() > Some(&later) && worker.is_complete())
-                .await;
+            worker.receive_until(|it| it.ids.last() > Some(&later) && it.is_complete()).await;
             let lost = worker.gaps.iter().any(|gap| matches!(gap, FeedEvent::GapLost { .. }));
             assert!(!lost, "{fault:?}: {:?}", worker.gaps);
             worker.stop.cancel();
@@ -217,19 +206,6 @@ async fn retiring_connection_is_replaced_without_a_gap() {
     venue.stop().await;
 }
 
-/// Reads the numbers of passed and failed checksums of BTC/USD from a feed report.
-trait BtcSummary {
-    fn btc_checksum_counts(&self) -> (u64, u64);
-}
-
-impl BtcSummary for FeedReport {
-    fn btc_checksum_counts(&self) -> (u64, u64) {
-        let mut symbols = self.symbols.iter();
-        let btc = symbols.find(|(symbol, _)| symbol.as_str() == "BTC/USD");
-        btc.map_or((0, 0), |(_, report)| (report.checksums_passed, report.checksums_failed))
-    }
-}
-
 #[tokio::test]
 async fn worker_resumes_without_a_gap_after_a_venue_restart() {
     let venue = start(None).await;
@@ -239,22 +215,14 @@ async fn worker_resumes_without_a_gap_after_a_venue_restart() {
     venue.stop().await;
     let again = start_with(addresses, busy_market(400), None).await;
     let before = worker.ids.last().copied();
-    worker
-        .receive_until(|worker| {
-            let reconnected = worker.report().connections >= 2;
-            reconnected && worker.ids.last() > before.as_ref() && worker.has_every_id()
-        })
-        .await;
+    let has_resumed = |it: &Worker| it.ids.last() > before.as_ref() && it.has_every_id();
+    worker.receive_until(|it| it.report().connections >= 2 && has_resumed(it)).await;
     worker.stop.cancel();
     again.stop().await;
 }
 
 async fn last_listed_id(venue: &RunningVenue, exchange: Exchange) -> u64 {
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
-    let (name, from_us, to_us) = (exchange.name(), now - 5_000_000, u64::MAX);
-    let path = format!("/trades?venue={name}&symbol=BTC/USD&from_us={from_us}&to_us={to_us}");
-    let listed: Vec<ListedTrade> = http::get(venue.control, &path, TIMEOUT).await.unwrap();
-    listed.last().unwrap().id
+    venue.recent_trades(exchange, Duration::from_secs(5)).await.last().unwrap().id
 }
 
 #[tokio::test]
@@ -291,9 +259,7 @@ async fn tick_change_and_unreadable_row_cost_only_that_row() {
             |kind| VenueFault::Pair { venue: exchange, symbol: "BTC/USD".into(), kind, ms: 1_000 };
         venue.fault(fault(PairFault::TickSize)).await;
         let later = last_listed_id(&venue, exchange).await + 150;
-        worker
-            .receive_until(|worker| worker.ids.last() > Some(&later) && worker.is_complete())
-            .await;
+        worker.receive_until(|it| it.ids.last() > Some(&later) && it.is_complete()).await;
         venue.fault(fault(PairFault::BadRow)).await;
         let is_lost = |gap: &FeedEvent| matches!(gap, FeedEvent::GapLost { .. });
         worker.receive_until(|worker| worker.gaps.iter().any(is_lost)).await;
