@@ -3,9 +3,9 @@
 
 use crate::etcd::{self, Etcd};
 use crate::load::{self, Client, LoadResult};
-use crate::ours::{BenchCluster, BenchLabArgs};
+use crate::cluster::{BenchCluster, BenchLabArgs};
 use crate::report::{PerfThreshold, Ratios, Report, Rounds, Row};
-use crate::{BenchError, ResultExt, machine};
+use crate::{BenchError, ResultExt, host};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 
@@ -61,13 +61,13 @@ pub struct Options {
 /// Runs the selected benchmarks and prints the report. Returns false if a threshold was missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     std::fs::create_dir_all(&options.place.data).context(options.place.data.display())?;
-    let sync = machine::sync_cost(&options.place.data).context("the disk")?;
+    let sync = host::sync_cost(&options.place.data).context("the disk")?;
     let mut report = Report {
         peer: etcd::installed_version().map(|version| format!("etcd {version}")),
         rounds: options.rounds,
         seconds: options.secs,
-        cores: machine::cores(),
-        load: [machine::load_average(); 2],
+        cores: host::cores(),
+        load: [host::load_average(); 2],
         sync_us: sync.as_secs_f64() * 1e6,
         rows: Vec::new(),
     };
@@ -82,7 +82,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     if options.rows.contains(&RowGroup::Wan) {
         report.rows.extend(run_on_wan(&options).await?);
     }
-    report.load[1] = machine::load_average();
+    report.load[1] = host::load_average();
     match options.output {
         Output::Table => print!("{}", report.table()),
         Output::Json => {

@@ -2,7 +2,7 @@
 //! simulated WAN link.
 
 use crate::links::start_link;
-use crate::machine::{elapsed_ms, load_average};
+use crate::host::{elapsed_ms, load_average};
 use crate::report::{PerfThreshold, check_thresholds, median};
 use crate::{BenchError, BoxError, ResultExt};
 use clap::Args;

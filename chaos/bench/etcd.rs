@@ -3,8 +3,8 @@
 
 use crate::failover::{ATTEMPT_TIMEOUT, Probe};
 use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
-use crate::ours::{pids_of, write_bytes};
-use crate::streams::{CLIENTS_PER_CONNECTION, RequestEncoding, SharedConnection, encode_grpc};
+use crate::cluster::{pids_of, write_bytes};
+use crate::http2::{CLIENTS_PER_CONNECTION, RequestEncoding, SharedConnection, encode_grpc};
 use crate::{BenchError, ResultExt};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,7 +1,7 @@
 //! Benchmarks the cost of live trades: first the event log alone, then three workers that ingest a busy market.
 
-use crate::machine::{cpu_us, elapsed_ms, load_average, own_pid, resident_mib};
-use crate::ours::{self, BenchLabArgs};
+use crate::host::{cpu_us, elapsed_ms, load_average, own_pid, resident_mib};
+use crate::cluster::{self, BenchLabArgs};
 use crate::report::{PerfThreshold, check_thresholds};
 use crate::{BenchError, ResultExt};
 use clap::Args;
@@ -171,7 +171,7 @@ pub async fn run_and_measure_workers(
     lab: DemoOptions,
     span: Duration,
 ) -> Result<WorkerUsage, BenchError> {
-    let lab = ours::start_full_lab(DemoOptions { fast: false, ..lab }).await?;
+    let lab = cluster::start_full_lab(DemoOptions { fast: false, ..lab }).await?;
     let watched = measure_workers(&lab, span).await;
     lab.stop().await;
     watched
@@ -203,7 +203,7 @@ async fn wait_for_books(lab: &Lab, ana: &Operator) -> Result<(), BenchError> {
 
 async fn measure_workers(lab: &Lab, span: Duration) -> Result<WorkerUsage, BenchError> {
     let ana = Operator::new(lab, "ana")?;
-    let workers = ours::pids_of(lab, "worker");
+    let workers = cluster::pids_of(lab, "worker");
     wait_for_books(lab, &ana).await?;
     tokio::time::sleep(Duration::from_secs(10)).await; // Lets the remaining startup work finish.
     let sample = async || (tiers::traffic(lab, &ana).await, cpu_us(&workers), SystemClock.boot());

@@ -4,11 +4,11 @@
 //! After a leader is killed, the clock stops at the first acknowledged write. Each surviving node has its own client,
 //! which retries after a short timeout because both systems hold requests while they have no leader.
 
-mod fresh;
+mod fresh_candles;
 
 use crate::etcd::Etcd;
-use crate::ours::{self, BenchCluster, BenchLabArgs};
-use crate::{BenchError, ResultExt, machine};
+use crate::cluster::{self, BenchCluster, BenchLabArgs};
+use crate::{BenchError, ResultExt, host};
 use clap::Args;
 use cryptorun_lab::demo::DemoOptions;
 use cryptorun_lab::protocol::KillSignal;
@@ -48,7 +48,7 @@ pub type Probe = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Runs the benchmarks and prints the results. Returns false if a target is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
-    let before = machine::load_average();
+    let before = host::load_average();
     let mut passed = true;
     if options.rounds > 0 {
         passed &= measure_leader_loss(&options).await?;
@@ -59,7 +59,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     if options.fresh > 0 {
         passed &= measure_fresh_candles(&options).await?;
     }
-    println!("load {before:.1} before and {:.1} after", machine::load_average());
+    println!("load {before:.1} before and {:.1} after", host::load_average());
     Ok(passed)
 }
 
@@ -118,7 +118,7 @@ async fn time_recovery(
 async fn regions(options: &Options) -> Result<bool, BenchError> {
     let mut took = Vec::new();
     for _ in 0..options.regions {
-        took.push(ours::time_region_failover(options.place.lab("region")).await?);
+        took.push(cluster::time_region_failover(options.place.lab("region")).await?);
     }
     Ok(print_median("region lost to new authority, profile near, auto, detection 5 s", &took)
         <= 7_000.0)
@@ -130,9 +130,9 @@ async fn measure_fresh_candles(options: &Options) -> Result<bool, BenchError> {
     let (mut own, mut older) = (Vec::new(), Vec::new());
     for _ in 0..options.fresh {
         let lab = options.place.lab("fresh");
-        own.push(fresh::measure(lab.clone()).await?);
+        own.push(fresh_candles::measure(lab.clone()).await?);
         if let Some(program) = options.older.clone() {
-            older.push(fresh::measure(DemoOptions { program, ..lab }).await?);
+            older.push(fresh_candles::measure(DemoOptions { program, ..lab }).await?);
         }
     }
     let own =

@@ -5,8 +5,8 @@
 
 use crate::BenchError;
 use crate::events::{self, WorkerUsage};
-use crate::machine::{cpu_us, load_average, own_pid};
-use crate::ours::BenchLabArgs;
+use crate::host::{cpu_us, load_average, own_pid};
+use crate::cluster::BenchLabArgs;
 use crate::report::{PerfThreshold, check_thresholds, median};
 use clap::Args;
 use cryptorun_core::types::time::WallTime;

@@ -7,9 +7,9 @@ mod control;
 mod history;
 pub mod worker;
 
-use crate::ours::BenchLabArgs;
+use crate::cluster::BenchLabArgs;
 use crate::report::median;
-use crate::{BenchError, ResultExt, machine};
+use crate::{BenchError, ResultExt, host};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -127,12 +127,12 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     if !options.batch_gb.is_empty() {
         return worker::measure_startup(&options).await;
     }
-    let before = machine::load_average();
+    let before = host::load_average();
     let mut rows = control::measure_rows(&options).await?;
     rows.extend(worker::measure_rows(&options).await?);
     rows.extend(history::measure_rows(&options).await?);
     print!("{}", table(&rows));
-    println!("load {before:.1} before and {:.1} after", machine::load_average());
+    println!("load {before:.1} before and {:.1} after", host::load_average());
     Ok(rows.iter().all(Row::is_within_limit))
 }
 

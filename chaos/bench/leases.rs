@@ -3,7 +3,7 @@
 //! Runs in one process without disk or network, whose cost does not depend on the number of leases. Each renewal parses
 //! the request, encodes and decodes the log entry, applies it, hashes the changed records and encodes the response.
 
-use crate::ours::BenchLabArgs;
+use crate::cluster::BenchLabArgs;
 use crate::report::median;
 use crate::{BenchError, ResultExt};
 use clap::Args;

@@ -3,11 +3,11 @@
 //!
 //! The generator has its own thread and runtime, so that it does not delay the lab's relays and supervisors. Each
 //! client sends its next request after the complete response; any status other than 200 fails the run. The generator
-//! shares its cores with the servers, so it uses the minimal HTTP client in `wire.rs`.
+//! shares its cores with the servers, so it uses the minimal HTTP client in `http1.rs`.
 
-use crate::machine::cpu_us;
-use crate::streams::{Http2Client, SharedConnection};
-use crate::wire::Http1Client;
+use crate::host::cpu_us;
+use crate::http2::{Http2Client, SharedConnection};
+use crate::http1::Http1Client;
 use crate::{BenchError, ResultExt};
 use bytes::Bytes;
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};

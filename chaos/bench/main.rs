@@ -12,12 +12,12 @@ mod growth;
 mod leases;
 mod links;
 mod load;
-mod machine;
-mod ours;
+mod host;
+mod cluster;
 mod report;
-mod streams;
+mod http2;
 mod validation;
-mod wire;
+mod http1;
 
 use clap::{Parser, Subcommand};
 use cryptorun_platform::tls::error_chain;

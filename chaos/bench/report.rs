@@ -1,7 +1,7 @@
 //! Aggregates benchmark rounds into medians, and formats them as a table with ratios and thresholds.
 
 use crate::load::LoadResult;
-use crate::machine::load_average;
+use crate::host::load_average;
 use serde::Serialize;
 use std::time::Duration;
 

@@ -5,8 +5,8 @@
 //! the month, plus any other cost that depends on the store's size.
 
 use crate::growth::worker::{MINUTE_US, candle};
-use crate::machine::{cpu_us, load_average};
-use crate::ours::{self, BenchLabArgs};
+use crate::host::{cpu_us, load_average};
+use crate::cluster::{self, BenchLabArgs};
 use crate::report::{PerfThreshold, check_thresholds, median};
 use crate::{BenchError, ResultExt};
 use clap::Args;
@@ -78,8 +78,8 @@ async fn measure(options: &Options, days: u64) -> Result<ValidationMetrics, Benc
         // List the symbols in the cluster configuration, so that stored symbols without a feed do not block a
         // switchover.
         let listed = "  warm/global:\n    symbols: [BTC/USD, ETH/USD]\n";
-        ours::edit_cluster_config(&lab, |text| text.replacen("  warm/global:\n", listed, 1))?;
-        ours::start_prepared_lab(&lab).await?;
+        cluster::edit_cluster_config(&lab, |text| text.replacen("  warm/global:\n", listed, 1))?;
+        cluster::start_prepared_lab(&lab).await?;
         observe(&lab, options).await
     };
     let measured = measured.await;
@@ -115,7 +115,7 @@ fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
 }
 
 async fn observe(lab: &Lab, options: &Options) -> Result<ValidationMetrics, BenchError> {
-    let workers = ours::pids_of(lab, "worker");
+    let workers = cluster::pids_of(lab, "worker");
     sleep(SETTLE_DELAY).await;
     let used = cpu_us(&workers);
     sleep(Duration::from_secs(options.secs)).await;

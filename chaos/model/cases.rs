@@ -3,7 +3,7 @@
 use crate::clock::Rate;
 use crate::lease::{self, LeaseModel};
 use crate::mutants::Mutant;
-use crate::people::{self, ApprovalModel};
+use crate::approvals::{self, ApprovalModel};
 use crate::report::Order::{BreadthFirst, DepthFirst};
 use crate::report::{CheckedModel, Run, explore};
 use crate::sinks::{self, SinkModel};
@@ -19,7 +19,7 @@ pub fn checks() -> Vec<Check> {
     };
     let sinks =
         |name, bounds: fn() -> sinks::Bounds| check(name, move || SinkModel::new(bounds(), None));
-    let approvals = |name, bounds: fn() -> people::Bounds| {
+    let approvals = |name, bounds: fn() -> approvals::Bounds| {
         check(name, move || ApprovalModel::new(bounds(), None))
     };
     vec![
@@ -75,27 +75,27 @@ pub fn mutant(mutant: Mutant) -> Run {
     explore(mutant.id(), LeaseModel::new(bounds, Some(mutant)), BreadthFirst)
 }
 
-fn approval_bounds_for(mutant: Mutant) -> Option<people::Bounds> {
+fn approval_bounds_for(mutant: Mutant) -> Option<approvals::Bounds> {
     Some(match mutant {
         Mutant::ApprovalNotBound | Mutant::ApprovalNotUsedUp => {
-            people::Bounds { leaves: 0, ..concurrent_requests() }
+            approvals::Bounds { leaves: 0, ..concurrent_requests() }
         }
         Mutant::OneHumanTwice | Mutant::ApprovalOutlivesLog | Mutant::ApprovalOutlivesWall => {
-            people::Bounds { denials: 0, ..denials_and_expiry() }
+            approvals::Bounds { denials: 0, ..denials_and_expiry() }
         }
-        Mutant::DenialIgnored => people::Bounds { waits: 0, ..denials_and_expiry() },
+        Mutant::DenialIgnored => approvals::Bounds { waits: 0, ..denials_and_expiry() },
         _ => return None,
     })
 }
 
 /// Returns bounds for two concurrent or consecutive requests, their approvals, and a worker that leaves.
-pub fn concurrent_requests() -> people::Bounds {
-    people::Bounds { requests: 2, approvals: 2, denials: 0, waits: 0, leaves: 1 }
+pub fn concurrent_requests() -> approvals::Bounds {
+    approvals::Bounds { requests: 2, approvals: 2, denials: 0, waits: 0, leaves: 1 }
 }
 
 /// Returns bounds for one request that is approved, denied or cancelled, or that expires.
-pub fn denials_and_expiry() -> people::Bounds {
-    people::Bounds { requests: 1, approvals: 1, denials: 1, waits: 2, leaves: 0 }
+pub fn denials_and_expiry() -> approvals::Bounds {
+    approvals::Bounds { requests: 1, approvals: 1, denials: 1, waits: 2, leaves: 0 }
 }
 
 fn sink_bounds_for(mutant: Mutant) -> Option<sinks::Bounds> {
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn approval_rules_hold_within_a_small_bound() {
-        let bounds = people::Bounds { denials: 0, waits: 2, ..denials_and_expiry() };
+        let bounds = approvals::Bounds { denials: 0, waits: 2, ..denials_and_expiry() };
         let run = explore("small", ApprovalModel::new(bounds, None), DepthFirst);
         assert!(run.passed(), "{run}");
     }

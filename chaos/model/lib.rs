@@ -3,7 +3,7 @@
 //! A model is an environment that injects faults within printed bounds. The checker visits every reachable state and
 //! checks named properties in each. `docs/model.md` lists the bounds and what is not modelled.
 //!
-//! Start with [`cluster`], then [`clock`], [`lease`], [`sinks`], [`people`], [`mutants`], [`cases`] and [`report`].
+//! Start with [`cluster`], then [`clock`], [`lease`], [`sinks`], [`approvals`], [`mutants`], [`cases`] and [`report`].
 
 pub mod cases;
 pub mod clock;
@@ -12,7 +12,7 @@ pub mod digest;
 pub mod facts;
 pub mod lease;
 pub mod mutants;
-pub mod people;
+pub mod approvals;
 pub mod report;
 pub mod setup;
 pub mod sinks;

@@ -7,7 +7,7 @@
 //! Only LogTime advances, in turns of half the lease expiry time. Each worker that is not silent renews once per turn.
 
 mod explore;
-mod obey;
+mod worker;
 mod trace;
 
 use crate::cluster::{Applier, Cluster, Step, TimeOffset};

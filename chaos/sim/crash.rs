@@ -7,20 +7,20 @@
 //! crash, if it refuses to start without naming the damaged file, or if it panics.
 //!
 //! Sockets and other nodes are not involved. Only [`power`] and the tests of the state store use a real file system.
-//! [`part`] defines the interface of a component under test.
+//! [`component`] defines the interface of a component under test.
 
 mod crash_points;
 mod damage;
 mod event_log;
-mod machine;
+mod state_store;
 mod node;
-pub mod part;
+pub mod component;
 pub mod power;
 mod sink;
 
 use crate::invariants::Violation;
 use crate::parallel_map;
-use part::Component;
+use component::Component;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -93,7 +93,7 @@ pub fn run(options: CrashOptions, only: Option<&str>) -> Report {
         report.merge(every(&sink::ScopeSink, options));
     }
     if wanted("machine") {
-        report.merge(machine::test_store_damage());
+        report.merge(state_store::test_store_damage());
     }
     report
 }

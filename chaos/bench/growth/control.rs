@@ -4,9 +4,9 @@
 //! again. The history is generated through the API, from cancelled switchover requests and pauses.
 
 use super::{AllowedGrowth, HistorySize, Options, Row, RowSpec, SIZES};
-use crate::machine::{elapsed_ms, resident_mib};
+use crate::host::{elapsed_ms, resident_mib};
 use crate::report::median;
-use crate::{BenchError, ResultExt, ours};
+use crate::{BenchError, ResultExt, cluster};
 use cryptorun_control::history::{HistoryLine, LineBody, Records, ReportHistory};
 use cryptorun_control::service::simulate_offline;
 use cryptorun_core::model::command::Outcome;
@@ -67,7 +67,7 @@ pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let lab = ours::start_full_lab(options.place.lab("growth")).await?;
+    let lab = cluster::start_full_lab(options.place.lab("growth")).await?;
     let measured = measure(&lab, options, &wanted).await;
     lab.stop().await;
     measured

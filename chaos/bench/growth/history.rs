@@ -6,7 +6,7 @@
 use super::worker::{empty_folder, grant, measure_interleaved};
 use super::{AllowedGrowth, Options, Row, RowSpec, median_rows};
 use crate::events::{btc_usd, trade};
-use crate::machine::{elapsed_ms, own_pid, resident_mib};
+use crate::host::{elapsed_ms, own_pid, resident_mib};
 use crate::{BenchError, BoxError, ResultExt};
 use cryptorun_archive::version::{DataFile, TableSettings, Version};
 use cryptorun_core::model::scope::{ScopeId, Tier};

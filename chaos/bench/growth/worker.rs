@@ -5,7 +5,7 @@
 //! newly started worker.
 
 use super::{AllowedGrowth, HistorySize, Options, Row, RowSpec, SIZES, median_rows};
-use crate::machine::{elapsed_ms, own_pid, resident_mib};
+use crate::host::{elapsed_ms, own_pid, resident_mib};
 use crate::report::median;
 use crate::{BenchError, BoxError, ResultExt};
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};

@@ -311,7 +311,7 @@ impl SinkModel {
         let open = token >= site.sink.highest && site.write.is_none_or(|write| !write.checked);
         if believed && open {
             site.abandoned_drain = site.drained.take().map(|(promotion, _)| promotion);
-            obey::append(site, token, RecordKind::Reopen);
+            worker::append(site, token, RecordKind::Reopen);
             self.facts.reached(Fact::HolderWentOn);
         }
     }

@@ -1,6 +1,6 @@
 //! Crashes a component at each disk operation of its workload, and checks each disk state that the crash can leave.
 
-use super::part::Component;
+use super::component::Component;
 use super::{CrashOptions, Report, catch_panics, run_cases};
 use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
 

@@ -1,6 +1,6 @@
 //! Flips bytes in a component's files or truncates them, and checks that it recovers or names the damaged file.
 
-use super::part::{Component, RecoveryError};
+use super::component::{Component, RecoveryError};
 use super::{CrashOptions, Report, catch_panics, run_cases};
 use cryptorun_platform::disk::{Disk as _, Keep, SimDisk};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Crash test of the worker's event log: appended events stay readable until a consumer acknowledges them, and the
 //! feeds' resume points survive.
 
-use super::part::{Component, RecoveryError, block_on_paused};
+use super::component::{Component, RecoveryError, block_on_paused};
 use crate::market::busiest_source;
 use crate::spawn::task_writer;
 use cryptorun_core::types::time::WallTime;
@@ -93,7 +93,7 @@ async fn check(disk: &SimDisk, expected: &EventLogProgress) -> Result<u64, Recov
     let event_log = open(disk).map_err(RecoveryError::refused)?;
     let mut consumer = event_log.consumer(CONSUMER).map_err(RecoveryError::lost)?;
     let found = read(&mut consumer).map_err(RecoveryError::lost)?;
-    super::part::ensure_undamaged(event_log.findings())?;
+    super::component::ensure_undamaged(event_log.findings())?;
     let first = found.first().copied().unwrap_or(expected.acknowledged);
     let dense = found.iter().copied().eq(first..first + found.len() as u64);
     let end = first + found.len() as u64;

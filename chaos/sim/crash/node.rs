@@ -1,6 +1,6 @@
 //! Crash test of a single-node cluster: its Raft log, audit entries and snapshots, and their purging.
 
-use super::part::{Component, RecoveryError, block_on_paused};
+use super::component::{Component, RecoveryError, block_on_paused};
 use cryptorun_core::model::audit;
 use cryptorun_core::model::command::{Command, Found, OpenSession};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits};

@@ -1,6 +1,6 @@
 //! Crash test of a sink: its batch log, fence and forks, and the store that is rebuilt from the log.
 
-use super::part::{Component, RecoveryError, block_on_paused};
+use super::component::{Component, RecoveryError, block_on_paused};
 use crate::spawn::task_writer;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
@@ -103,7 +103,7 @@ async fn run(sink: &Sink, expected: &mut SinkProgress) -> Result<(), SinkError> 
 async fn check(disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryError> {
     let lost = |what: String| Err(RecoveryError::Lost(what));
     let (sink, candles) = open(disk).map_err(RecoveryError::refused)?;
-    super::part::ensure_undamaged(sink.findings())?;
+    super::component::ensure_undamaged(sink.findings())?;
     let view = sink.view();
     if view.highest_token < expected.highest {
         let (highest, sealed) = (view.highest_token, expected.highest);

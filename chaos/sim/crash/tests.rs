@@ -1,6 +1,6 @@
 //! Checks that the crash tests catch stores with typical durability bugs, and pass a correct store.
 
-use super::part::{Component, RecoveryError};
+use super::component::{Component, RecoveryError};
 use super::{CrashOptions, Report, count_panics, every};
 use cryptorun_platform::disk::{Disk as _, OpenMode, SimDisk, replace};
 use std::io;

@@ -1,7 +1,7 @@
 //! HTTP/2 client of the load generator. Multiplexes JSON or gRPC requests over one connection.
 
 use crate::load::{LoadRequest, ServerEndpoint};
-use crate::wire::{self, Stream};
+use crate::http1::{self, Stream};
 use crate::{BenchError, BoxError, ResultExt};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -35,7 +35,7 @@ impl SharedConnection {
     /// Returns a handle for one client, connecting first if necessary.
     pub async fn open(&self) -> Result<Http2Client, BenchError> {
         let connect = async {
-            let io: Box<dyn Stream> = wire::dial(&self.endpoint).await?;
+            let io: Box<dyn Stream> = http1::dial(&self.endpoint).await?;
             let (sender, connection) = h2::client::handshake(io).await.response_of("http/2")?;
             // The task ends with the runtime. Connection errors surface through the requests in flight.
             tokio::spawn(connection);

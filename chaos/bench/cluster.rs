@@ -6,7 +6,7 @@
 
 use crate::failover::{ATTEMPT_TIMEOUT, Probe};
 use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
-use crate::streams::{CLIENTS_PER_CONNECTION, RequestEncoding, SharedConnection};
+use crate::http2::{CLIENTS_PER_CONNECTION, RequestEncoding, SharedConnection};
 use crate::{BenchError, BoxError, ResultExt};
 use bytes::Bytes;
 use clap::Args;

@@ -3,7 +3,7 @@
 //! Candles are fresh when they include the venue's trades up to shortly before the grant. The age that a worker reports
 //! is not used, because older versions report it incorrectly.
 
-use crate::{BenchError, ResultExt, ours};
+use crate::{BenchError, ResultExt, cluster};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::Candles;
@@ -30,7 +30,7 @@ pub async fn measure(options: DemoOptions) -> Result<Duration, BenchError> {
     let auto_tiers = vec![Tier::Warm];
     let options =
         DemoOptions { fast: false, shipped_timers: true, rtt: None, auto_tiers, ..options };
-    let lab = ours::start_full_lab(options).await?;
+    let lab = cluster::start_full_lab(options).await?;
     let took = tokio::time::timeout(FAILOVER_TIMEOUT, lose_holder(&lab)).await;
     lab.stop().await;
     took.map_err(|_| {

@@ -4,7 +4,7 @@
 //! files, because sled cannot run on a simulated disk.
 
 use super::node::{NodeProgress, check, run_workload, start};
-use super::part::block_on_paused;
+use super::component::block_on_paused;
 use super::{Report, catch_panics};
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_raft::{MemoryStore, SledStore};
