@@ -97,7 +97,7 @@ pub struct CoverageConfig {
 }
 
 pub struct CoverageTracker {
-    parts: CoverageConfig,
+    config: CoverageConfig,
     ledger: Arc<Ledger>,
     due: Mutex<BTreeMap<ScopeId, DueIds>>,
     /// When summaries were last exchanged with each worker.
@@ -126,11 +126,11 @@ struct IdCoverage {
 }
 
 impl CoverageTracker {
-    pub fn new(parts: CoverageConfig) -> Arc<Self> {
-        let ledger = Arc::clone(parts.hot.ledger());
+    pub fn new(config: CoverageConfig) -> Arc<Self> {
+        let ledger = Arc::clone(config.hot.ledger());
         let (due, last_exchange, exchange_now, has_peer_facts) = Default::default();
         let started = Instant::now();
-        Arc::new(Self { parts, ledger, due, last_exchange, exchange_now, started, has_peer_facts })
+        Arc::new(Self { config, ledger, due, last_exchange, exchange_now, started, has_peer_facts })
     }
 
     /// Checks coverage, exchanges summaries, repairs holes and saves the ledger until `stop` is cancelled.
@@ -151,7 +151,7 @@ impl CoverageTracker {
 
     /// Returns the scope under which this region's event log is reported.
     pub fn hot_scope(&self) -> ScopeId {
-        ScopeId::new(Tier::Hot, self.parts.region.as_str())
+        ScopeId::new(Tier::Hot, self.config.region.as_str())
     }
 
     /// Returns the coverage of every source in every scope. Fails if a tier's store cannot be read.
@@ -159,7 +159,7 @@ impl CoverageTracker {
         let hot = self.hot_scope();
         let mut rows =
             Vec::from_iter(self.log_coverage().into_iter().map(|it| self.describe(&hot, it)));
-        for (id, scope) in &self.parts.scopes {
+        for (id, scope) in &self.config.scopes {
             let coverages = self.tier_coverage(id, scope).await?;
             rows.extend(coverages.into_iter().map(|it| self.describe(id, it)));
         }
@@ -172,7 +172,7 @@ impl CoverageTracker {
     }
 
     async fn check_loop(&self) {
-        let graces = self.parts.scopes.values().map(|scope| scope.grace / 2);
+        let graces = self.config.scopes.values().map(|scope| scope.grace / 2);
         let interval = graces.fold(CHECK_INTERVAL_MAX, Duration::min);
         let (mut checked, mut starts) = (None, BTreeMap::new());
         loop {
@@ -186,12 +186,12 @@ impl CoverageTracker {
             let now = self.now();
             let known = self.ledger.advance(now);
             self.advance_due_ids(&self.hot_scope(), HOT_GRACE, now, &known);
-            for (id, scope) in &self.parts.scopes {
+            for (id, scope) in &self.config.scopes {
                 self.advance_due_ids(id, scope.grace, now, &known);
             }
             if checked.is_none_or(|at| now - at >= interval) {
                 checked = Some(now);
-                for (id, scope) in &self.parts.scopes {
+                for (id, scope) in &self.config.scopes {
                     scope.results.set(Check::Coverage, self.check(id, scope).await);
                 }
             }
@@ -243,7 +243,7 @@ impl CoverageTracker {
             let last = self.due_ids(&scope, source).map(|due| due.last);
             self.id_coverage(source, first.zip(last), &self.ledger.received(source))
         };
-        self.parts.hot.sources().iter().map(coverage_of).collect()
+        self.config.hot.sources().iter().map(coverage_of).collect()
     }
 
     async fn tier_coverage(
@@ -295,13 +295,13 @@ impl CoverageTracker {
 
     fn describe(&self, scope: &ScopeId, ids: IdCoverage) -> (Source, SourceCoverage) {
         let IdCoverage { source, expected, holes, lost } = ids;
-        let now = self.parts.session.reader_time();
+        let now = self.config.session.reader_time();
         let last_trade =
             WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
-        let in_log = self.parts.hot.proof(&source).proven_to;
-        let allowed = self.parts.hot.overdue_after(source.venue);
+        let in_log = self.config.hot.proof(&source).proven_to;
+        let allowed = self.config.hot.overdue_after(source.venue);
         // A scope that has not written this source yet cannot be late, so the event log's proof is used instead.
-        let in_tier = self.parts.scopes.get(scope).and_then(|tier| {
+        let in_tier = self.config.scopes.get(scope).and_then(|tier| {
             let view = tier.sink.view();
             let proof = view.proofs.newest().and_then(|_| view.proofs.get(&source))?;
             Some((proof.proven_to, Millis(allowed.0 + Millis::from(tier.grace).0)))
@@ -310,7 +310,7 @@ impl CoverageTracker {
         let is_late = now.since(confirmed_to) > allowed;
         let state = match () {
             () if !holes.is_empty() => CoverageState::Repairing,
-            () if is_late || self.parts.hot.is_overdue(&source, in_log) => CoverageState::Unknown,
+            () if is_late || self.config.hot.is_overdue(&source, in_log) => CoverageState::Unknown,
             () if !lost.is_empty() => CoverageState::Lost,
             () if now.since(last_trade) > QUIET_AFTER => CoverageState::Quiet,
             () => CoverageState::Complete,
@@ -328,7 +328,7 @@ impl CoverageTracker {
             MissingTrades { ids: span(ids), from: WallTime(times.start() / 1000), to }
         };
         let coverage = SourceCoverage {
-            region: self.parts.region.clone(),
+            region: self.config.region.clone(),
             scope: scope.clone(),
             venue: source.venue.to_string(),
             symbol: source.symbol.to_string(),
@@ -344,7 +344,7 @@ impl CoverageTracker {
     }
 
     fn now(&self) -> BootTime {
-        self.parts.platform.clock.boot()
+        self.config.platform.clock.boot()
     }
 
     async fn save_loop(&self) {
@@ -355,13 +355,13 @@ impl CoverageTracker {
     }
 
     async fn save(&self) {
-        let (ledger, disk) = (Arc::clone(&self.ledger), Arc::clone(&self.parts.platform.disk));
+        let (ledger, disk) = (Arc::clone(&self.ledger), Arc::clone(&self.config.platform.disk));
         let save = move || {
             if let Err(error) = ledger.save(disk.as_ref()) {
                 tracing::warn!(%error, "cannot save the coverage record; retrying");
             }
         };
-        self.parts.platform.spawn.blocking(Box::new(save)).await;
+        self.config.platform.spawn.blocking(Box::new(save)).await;
     }
 }
 

@@ -88,7 +88,7 @@ const STABLE_LINK_DURATION: Duration = Duration::from_secs(10);
 
 /// This region's live trades and quotes, and their replication to other regions.
 pub struct HotTier {
-    parts: HotTierConfig,
+    config: HotTierConfig,
     /// The sources of all scopes.
     sources: BTreeSet<Source>,
     /// Supplies the trades that have been evicted from memory.
@@ -185,27 +185,27 @@ impl Conflict {
 
 impl HotTier {
     /// Opens the hot tier and loads the event log's newest events into memory. Blocks.
-    pub fn open(parts: HotTierConfig, event_log: &EventLog) -> Result<Arc<Self>, EventLogError> {
+    pub fn open(config: HotTierConfig, event_log: &EventLog) -> Result<Arc<Self>, EventLogError> {
         let mut recent = RecentTrades::new(event_log.all_resume_points());
-        let ledger = Ledger::open(parts.platform.disk.as_ref(), event_log)?;
-        let now = parts.platform.clock.boot();
+        let ledger = Ledger::open(config.platform.disk.as_ref(), event_log)?;
+        let now = config.platform.clock.boot();
         event_log.for_each_recent_event(|event| {
             recent.apply(&event, now);
             ledger.record_events(&[event]);
         })?;
-        Ok(Self::new(parts, Some(event_log.clone()), recent, ledger))
+        Ok(Self::new(config, Some(event_log.clone()), recent, ledger))
     }
 
     fn new(
-        parts: HotTierConfig,
+        config: HotTierConfig,
         log: Option<EventLog>,
         recent: RecentTrades,
         ledger: Ledger,
     ) -> Arc<Self> {
         let end = watch::Sender::new(recent.end());
         Arc::new(Self {
-            sources: parts.scopes.values().flatten().cloned().collect(),
-            parts,
+            sources: config.scopes.values().flatten().cloned().collect(),
+            config,
             log,
             ledger: Arc::new(ledger),
             first_segment: AtomicU64::new(0),
@@ -224,8 +224,8 @@ impl HotTier {
 
     /// Creates a hot tier with no trades and no event log.
     #[cfg(test)]
-    pub(crate) fn empty(parts: HotTierConfig) -> Arc<Self> {
-        Self::new(parts, None, RecentTrades::default(), Ledger::default())
+    pub(crate) fn empty(config: HotTierConfig) -> Arc<Self> {
+        Self::new(config, None, RecentTrades::default(), Ledger::default())
     }
 
     /// Updates the ledger, the recent trades and the lag after `events` were written to disk.
@@ -242,7 +242,7 @@ impl HotTier {
             FeedEvent::Watermark { at_us, .. } => Some(WallTime(at_us / 1000)),
             _ => None,
         });
-        watermarks.max().inspect(|newest| self.parts.session.observe_venue_time(*newest));
+        watermarks.max().inspect(|newest| self.config.session.observe_venue_time(*newest));
         let end = {
             let mut recent = self.recent();
             events.iter().for_each(|event| recent.apply(event, now));
@@ -348,7 +348,7 @@ impl HotTier {
 
     /// Returns the pairs that each venue currently lists.
     pub async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
-        self.parts.history.pairs().await
+        self.config.history.pairs().await
     }
 
     /// Returns a view of every source, without its trades.
@@ -361,16 +361,16 @@ impl HotTier {
     #[boxed]
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let compared = Arc::clone(&self).run_anti_entropy(stop.clone());
-        drop(self.parts.platform.spawn.spawn("compare", Box::pin(compared)));
+        drop(self.config.platform.spawn.spawn("compare", Box::pin(compared)));
         let mut known = BTreeSet::new();
         loop {
-            for (region, number) in self.partners() {
+            for (region, peer_id) in self.partners() {
                 // Of each pair of regions, the one whose name sorts first opens the link.
-                if region > self.parts.region && known.insert(number) {
-                    for venue in self.parts.feeds.keys() {
+                if region > self.config.region && known.insert(peer_id) {
+                    for venue in self.config.feeds.keys() {
                         let hot = Arc::clone(&self);
-                        let link = hot.maintain_link(*venue, region.clone(), number, stop.clone());
-                        drop(self.parts.platform.spawn.spawn("hot", Box::pin(link)));
+                        let link = hot.maintain_link(*venue, region.clone(), peer_id, stop.clone());
+                        drop(self.config.platform.spawn.spawn("hot", Box::pin(link)));
                     }
                 }
             }
@@ -386,7 +386,7 @@ impl HotTier {
     fn track_silence(&self) {
         let partners = self.partners();
         let is_cut_off = !partners.is_empty()
-            && !partners.iter().any(|(region, _)| self.parts.regions.is_up(region));
+            && !partners.iter().any(|(region, _)| self.config.regions.is_up(region));
         for (venue, report) in self.feeds() {
             self.lags().set_silent(venue, is_cut_off && !report.live, self.now());
         }
@@ -396,15 +396,15 @@ impl HotTier {
         self: Arc<Self>,
         venue: VenueId,
         region: RegionName,
-        number: u64,
+        peer_id: u64,
         stop: CancellationToken,
     ) {
         let stream = message::venue_stream_kind(venue);
         let mut failures = 0_u32;
-        while self.parts.regions.is_known(number) {
+        while self.config.regions.is_known(peer_id) {
             let begun = self.now();
             let connection = async {
-                if let Ok(duplex) = self.parts.regions.peers.stream(number, stream).await {
+                if let Ok(duplex) = self.config.regions.peers.stream(peer_id, stream).await {
                     link::run(&self, venue, &region, duplex).await;
                 }
             };
@@ -422,7 +422,7 @@ impl HotTier {
 
     /// Passes another region's update to the venue's feed, which stores the missing trades like its own.
     async fn send_to_feed(&self, venue: VenueId, region: &RegionName, update: Update) {
-        if let Some(feed) = self.parts.feeds.get(&venue) {
+        if let Some(feed) = self.config.feeds.get(&venue) {
             drop(feed.updates.send(RegionUpdate { region: region.clone(), update }).await);
         }
     }
@@ -441,7 +441,7 @@ impl HotTier {
     /// Returns how long `region` should wait for our announcement before it pushes a trade, and whether it is the first
     /// region to push. The standby region, or else the nearest, pushes first; each further one waits an extra turn.
     fn push_delay(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
-        let paths = self.parts.regions.paths();
+        let paths = self.config.regions.paths();
         let one_way = |to: &RegionName| {
             let measured = paths.get(to).map(|path| Duration::from_micros(path.usual_us / 2));
             measured.unwrap_or(DEFAULT_ONE_WAY_DELAY)
@@ -451,11 +451,11 @@ impl HotTier {
         let stands_in = |other: &RegionName| served.as_ref() == Some(other);
         let nearer = paths.keys().filter(|other| {
             *other != region
-                && self.parts.regions.is_up(other)
+                && self.config.regions.is_up(other)
                 && (!stands_in(other), one_way(other), *other) < (!stands_in(region), own, region)
         });
         let turns = u32::try_from(nearer.count()).unwrap_or(u32::MAX);
-        let feed = self.parts.feeds.get(&venue);
+        let feed = self.config.feeds.get(&venue);
         let is_live = feed.is_some_and(|feed| {
             let report = feed.report.borrow();
             report.live && report.phase == ConnectionPhase::Live
@@ -466,28 +466,28 @@ impl HotTier {
     }
 
     pub fn region(&self) -> &RegionName {
-        &self.parts.region
+        &self.config.region
     }
 
     /// Returns the fencing token of this region's hot scope, if this region's own feed is the one served. With several
     /// workers in a region, one holds the lease for all.
     pub fn token(&self) -> Option<Token> {
-        let held = self.parts.session.holds(&self.scope()).map(|held| held.token);
-        held.or_else(|| match self.parts.session.directive(&self.scope())?.want {
+        let held = self.config.session.holds(&self.scope()).map(|held| held.token);
+        held.or_else(|| match self.config.session.directive(&self.scope())?.want {
             Want::Replica { upstream, token } => {
-                upstream.filter(|it| *it == self.parts.region).map(|_| token)
+                upstream.filter(|it| *it == self.config.region).map(|_| token)
             }
             _ => None,
         })
     }
 
     fn scope(&self) -> ScopeId {
-        ScopeId::new(Tier::Hot, self.parts.region.as_str())
+        ScopeId::new(Tier::Hot, self.config.region.as_str())
     }
 
     /// Returns the region whose feed is served here, or `None` unless this worker is a replica of the hot scope.
     fn serving_region(&self) -> Option<RegionName> {
-        match self.parts.session.directive(&self.scope())?.want {
+        match self.config.session.directive(&self.scope())?.want {
             Want::Replica { upstream, .. } => upstream,
             _ => None,
         }
@@ -503,12 +503,12 @@ impl HotTier {
     /// Returns the source that serves a symbol at a venue, according to the configured symbol map.
     pub fn resolve(&self, requested: Source) -> Source {
         let is_followed = self.sources.contains(&requested);
-        if is_followed { requested } else { self.parts.symbol_map.resolve(requested) }
+        if is_followed { requested } else { self.config.symbol_map.resolve(requested) }
     }
 
     /// Returns the state of each venue's feed.
     pub fn feeds(&self) -> impl Iterator<Item = (VenueId, Arc<FeedReport>)> {
-        self.parts.feeds.iter().map(|(venue, feed)| (*venue, feed.report.borrow().clone()))
+        self.config.feeds.iter().map(|(venue, feed)| (*venue, feed.report.borrow().clone()))
     }
 
     fn recent(&self) -> MutexGuard<'_, RecentTrades> {
@@ -521,7 +521,7 @@ impl HotTier {
     }
 
     fn now(&self) -> BootTime {
-        self.parts.platform.clock.boot()
+        self.config.platform.clock.boot()
     }
 }
 
@@ -531,7 +531,7 @@ impl StreamHandler for HotTier {
     async fn handle_stream(&self, _: &DataService, from: &Peer, kind: u8, duplex: Duplex) {
         let region = &RegionName::from(from.id.region.as_str());
         match message::venue_of(kind) {
-            Some(venue) if self.parts.feeds.contains_key(&venue) => {
+            Some(venue) if self.config.feeds.contains_key(&venue) => {
                 link::run(self, venue, region, duplex).await;
             }
             None if kind == message::COMPARE => self.accept_comparison(region, duplex).await,

@@ -63,8 +63,8 @@ pub(crate) fn assemble(
         // At the default commit interval, this delay lets a day be compacted before it is copied to CSV.
         writer = writer.with_csv(settings.commit_every * 30);
     }
-    let shown = Arc::clone(&replica);
-    let mut jobs = vec![job("tables", |stop| shown.run(stop))];
+    let publisher = Arc::clone(&replica);
+    let mut jobs = vec![job("tables", |stop| publisher.run(stop))];
     if settings.quotes {
         let (recent, hot, clock) =
             (Arc::new(RecentQuotes::new(sources.clone())), Arc::clone(hot), Arc::clone(&clock));

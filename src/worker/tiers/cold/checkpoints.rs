@@ -17,7 +17,7 @@ const POINTER_FILE: &str = "_last_checkpoint";
 const CHECKPOINT_SUFFIX: &str = ".checkpoint.parquet";
 
 /// Returns the version of the latest checkpoint that a table with `count` versions should have.
-pub fn last(count: u64) -> Option<u64> {
+pub fn latest_version(count: u64) -> Option<u64> {
     let last = count.checked_sub(1)?;
     Some(last - last % CHECKPOINT_INTERVAL).filter(|last| *last > 0)
 }
@@ -26,7 +26,7 @@ pub fn last(count: u64) -> Option<u64> {
 pub fn required_versions(first: u64, count: u64) -> BTreeSet<u64> {
     let kept = first.next_multiple_of(RETAINED_CHECKPOINT_INTERVAL)..count;
     let kept = kept.step_by(usize::try_from(RETAINED_CHECKPOINT_INTERVAL).unwrap_or(usize::MAX));
-    kept.filter(|number| *number > 0).chain(last(count)).collect()
+    kept.filter(|number| *number > 0).chain(latest_version(count)).collect()
 }
 
 /// The files in a table's Delta log that readers interpret.
@@ -49,7 +49,7 @@ impl LogListing {
         let checkpoints =
             self.checkpoints.range(count..).map(|it| checkpoint_name(&self.table, *it));
         let pointer =
-            (self.has_pointer && last(count).is_none()).then(|| pointer_name(&self.table));
+            (self.has_pointer && latest_version(count).is_none()).then(|| pointer_name(&self.table));
         pointer.into_iter().chain(checkpoints).chain(entries).chain(self.foreign.iter().cloned())
     }
 }
@@ -67,7 +67,7 @@ impl Folder {
                     log.entries.insert(number, found.bytes);
                 }
                 (_, Some(number))
-                    if last(number.saturating_add(1)) == Some(number)
+                    if latest_version(number.saturating_add(1)) == Some(number)
                         && found.name == checkpoint_name(table, number) =>
                 {
                     log.checkpoints.insert(number);

@@ -92,7 +92,7 @@ impl ClosedCandles {
             let after = last_known(store, &known)?;
             // Read nothing while a candle is quarantined: rollups would treat its minute as having no trades.
             let upto = if store.quarantined(1)?.is_empty() { upto } else { after };
-            let batches = batches(store, after, upto)?;
+            let batches = read_batches(store, after, upto)?;
             let last =
                 batches.last().map(|it| Proofs::stored(&*store, it.header.seq())).transpose()?;
             Ok((after, batches, last))
@@ -164,12 +164,12 @@ pub(crate) fn unarchived_batches(
     known: &RecordsByToken,
 ) -> Result<(Vec<CandleBatch>, bool), StoreError> {
     let (after, end) = (last_known(store, known)?, store.position().seq);
-    let batches = batches(store, after, end)?;
+    let batches = read_batches(store, after, end)?;
     let is_all = after + batches.len() as u64 == end;
     Ok((batches, is_all))
 }
 
-fn batches(store: &CandleStore, after: u64, upto: u64) -> Result<Vec<CandleBatch>, StoreError> {
+fn read_batches(store: &CandleStore, after: u64, upto: u64) -> Result<Vec<CandleBatch>, StoreError> {
     let records = store.records(after, upto, READ_BYTES_MAX)?;
     let batches = records.iter().map(|record| CandleBatch::decode(record));
     batches.collect::<Result<_, _>>().map_err(|error| store.decode_error(error))

@@ -16,7 +16,7 @@ use crate::tiers::cold::lost_files::PendingLosses;
 use crate::tiers::cold::progress::{CopyGuard, CopyProgress};
 use crate::tiers::cold::throttle::Throttle;
 use crate::tiers::cold::transfer::{
-    FILES, FILES_PER_REQUEST, FilePart, FilesRequest, PART_BYTES, READ_BYTES, WantedFile,
+    FILES, FILES_PER_REQUEST, FilePart, FilesRequest, PART_BYTES_MAX, READ_BYTES, WantedFile,
 };
 use crate::tiers::cold::versions::{
     SharedVersionStore, VersionStore, decode_record_entries, is_valid_table_name,
@@ -55,11 +55,11 @@ impl MissingFile {
     }
 
     pub fn error_message(&self) -> String {
-        let said = match self.errors.is_empty() {
+        let status = match self.errors.is_empty() {
             true => "no other region is reachable".to_owned(),
             false => self.errors.join("; "),
         };
-        format!("cannot fetch {} ({said})", self.file.path())
+        format!("cannot fetch {} ({status})", self.file.path())
     }
 }
 
@@ -108,7 +108,7 @@ impl ReceivedParts {
                     parts.push(bytes);
                     break TransferState::Complete;
                 }
-                said => break TransferState::Status(said),
+                status => break TransferState::Status(status),
             }
             match (size < WRITE_BATCH_BYTES).then(|| rx.try_recv().ok()).flatten() {
                 Some(more) => next = more,
@@ -180,7 +180,7 @@ impl Copier {
     /// Fails with the veto's reason if the tables may not be stored in their configured location.
     pub fn ensure_allowed(&self) -> io::Result<()> {
         (self.veto)()
-            .map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::PermissionDenied, why)))
+            .map_or(Ok(()), |reason| Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)))
     }
 
     /// Limits fetching to `rate` bytes per second, if set.
@@ -216,11 +216,11 @@ impl Copier {
         if files.is_empty() {
             return Ok(files);
         }
-        let asked = files.clone();
+        let requested = files.clone();
         let here = self.in_folder(move |folder| {
             folder.filter_out(files, |it| folder.has(&it.table, &it.file))
         });
-        here.await.map_err(|error| CopyError(with_fetch_error(asked, &error.to_string())))
+        here.await.map_err(|error| CopyError(with_fetch_error(requested, &error.to_string())))
     }
 
     /// Fetches files from one region, and returns those that failed.
@@ -242,14 +242,14 @@ impl Copier {
         for (MissingFile { table, file, .. }, has) in wanted.iter().zip(&arrived) {
             copying.add_file(table, file.bytes.saturating_sub(*has));
         }
-        let asked = wanted.iter().zip(&arrived).map(|(it, from)| WantedFile {
+        let requested = wanted.iter().zip(&arrived).map(|(it, from)| WantedFile {
             table: it.table.clone(),
             file: it.file.path(),
             from: *from,
         });
-        let asked: Vec<WantedFile> = asked.collect();
-        let ask = async {
-            for files in asked.chunks(FILES_PER_REQUEST) {
+        let requested: Vec<WantedFile> = requested.collect();
+        let send_requests = async {
+            for files in requested.chunks(FILES_PER_REQUEST) {
                 let (scope, files) = (self.scope.clone(), files.to_vec());
                 // Ignore send errors: the receiving side notices a closed stream.
                 drop(tx.send(protocol::encode_request(&FilesRequest { scope, files })).await);
@@ -257,8 +257,8 @@ impl Copier {
         };
         let take = async {
             let (mut left, mut small, mut size) = (Vec::new(), Vec::new(), 0);
-            let mut turns = wanted.drain(..).zip(arrived);
-            while let Some((mut missing, has)) = turns.next() {
+            let mut remaining = wanted.drain(..).zip(arrived);
+            while let Some((mut missing, has)) = remaining.next() {
                 let taken = self.receive_file(&missing, has, &mut rx, &mut copying).await;
                 copying.finish_file(&missing.table);
                 match taken {
@@ -271,14 +271,14 @@ impl Copier {
                             size = 0;
                         }
                     }
-                    Err(TransferError::File(why)) => {
-                        missing.errors.push(format!("{from}: {why}"));
+                    Err(TransferError::File(reason)) => {
+                        missing.errors.push(format!("{from}: {reason}"));
                         left.push(missing);
                     }
-                    Err(TransferError::Stream(why)) => {
-                        let rest = turns.by_ref().map(|(missing, _)| missing);
+                    Err(TransferError::Stream(reason)) => {
+                        let rest = remaining.by_ref().map(|(missing, _)| missing);
                         let rest = std::iter::once(missing).chain(rest).collect();
-                        left.extend(with_fetch_error(rest, &format!("{from}: {why}")));
+                        left.extend(with_fetch_error(rest, &format!("{from}: {reason}")));
                     }
                 }
             }
@@ -286,7 +286,7 @@ impl Copier {
             left
         };
         // Request and receive concurrently, because the peer starts sending before all requests are out.
-        tokio::join!(ask, take).1
+        tokio::join!(send_requests, take).1
     }
 
     /// Writes completely received files as one batch. Returns all of them as still missing if the write fails.
@@ -354,7 +354,7 @@ impl Copier {
             };
             return match status {
                 Some(FilePart::Cleaned) => Ok(None),
-                Some(FilePart::Refused(why)) => Err(TransferError::File(why)),
+                Some(FilePart::Refused(reason)) => Err(TransferError::File(reason)),
                 Some(_) => Err(TransferError::File("it lacks the file too".to_owned())),
                 None => Err(TransferError::Stream("its response is unreadable".to_owned())),
             };
@@ -372,8 +372,8 @@ impl Copier {
             };
             from += rest.len() as u64;
             let is_last = rest.len() < READ_BYTES;
-            while rest.len() > PART_BYTES {
-                let part = FilePart::More(rest.split_to(PART_BYTES));
+            while rest.len() > PART_BYTES_MAX {
+                let part = FilePart::More(rest.split_to(PART_BYTES_MAX));
                 if to.send(part.encode()).await.is_err() {
                     return false;
                 }
@@ -422,8 +422,8 @@ impl Copier {
             self.regions.open_bulk_stream(&self.scope, region, FILES).await?;
         let from = file.bytes.saturating_sub(1);
         let wanted = WantedFile { table: table.to_owned(), file: file.path(), from };
-        let asked = FilesRequest { scope: self.scope.clone(), files: vec![wanted] };
-        drop(tx.send(protocol::encode_request(&asked)).await);
+        let requested = FilesRequest { scope: self.scope.clone(), files: vec![wanted] };
+        drop(tx.send(protocol::encode_request(&requested)).await);
         let answer = tokio::time::timeout(PART_TIMEOUT, rx.recv()).await.ok().flatten();
         answer.and_then(|part| FilePart::decode(&part)).ok_or(CallError::TimedOut)
     }
@@ -457,25 +457,25 @@ impl Copier {
     pub(super) async fn in_table<T: Send + 'static>(
         &self,
         table: &str,
-        act: impl FnOnce(&Folder, &str) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Folder, &str) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let table = table.to_owned();
-        self.in_folder(move |folder| act(folder, &table)).await
+        self.in_folder(move |folder| work(folder, &table)).await
     }
 
     /// Runs a blocking operation on the tables' folder, off the async runtime.
     pub async fn in_folder<T: Send + 'static>(
         &self,
-        act: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         self.ensure_allowed()?;
         let folder = Arc::clone(&self.folder);
-        let done = self.versions.run_blocking(move || act(&folder)).await;
+        let done = self.versions.run_blocking(move || work(&folder)).await;
         done.unwrap_or_else(|| Err(io::Error::other("the worker is stopping")))
     }
 }
 
-fn with_fetch_error(mut files: Vec<MissingFile>, why: &str) -> Vec<MissingFile> {
-    files.iter_mut().for_each(|missing| missing.errors.push(why.to_owned()));
+fn with_fetch_error(mut files: Vec<MissingFile>, reason: &str) -> Vec<MissingFile> {
+    files.iter_mut().for_each(|missing| missing.errors.push(reason.to_owned()));
     files
 }

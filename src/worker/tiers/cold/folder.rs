@@ -102,12 +102,12 @@ impl Folder {
     pub fn missing(&self, table: &str, mut files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
         // List each day once: in a bucket, listing a thousand files costs about as much as checking one.
         let days: BTreeSet<&str> = files.iter().map(|file| file.date.as_str()).collect();
-        let mut there = BTreeMap::new();
+        let mut lengths = BTreeMap::new();
         for day in days {
             let found = self.storage.list(&format!("{table}/date={day}"))?;
-            there.extend(found.into_iter().map(|found| (found.name, found.bytes)));
+            lengths.extend(found.into_iter().map(|found| (found.name, found.bytes)));
         }
-        files.retain(|file| there.get(&data_file_name(table, file)) != Some(&file.bytes));
+        files.retain(|file| lengths.get(&data_file_name(table, file)) != Some(&file.bytes));
         Ok(files)
     }
 
@@ -277,16 +277,16 @@ impl Folder {
     /// Returns the number of published versions of a table. Versions are published in order, so the search starts at
     /// the expected `count` and is usually independent of the log's length.
     pub fn published_count(&self, table: &str, count: u64) -> io::Result<u64> {
-        let is_shown =
+        let exists =
             |number| Ok::<_, io::Error>(self.storage.len(&entry_name(table, number))?.is_some());
-        let mut shown = count;
-        while is_shown(shown)? {
-            shown += 1;
+        let mut published = count;
+        while exists(published)? {
+            published += 1;
         }
-        if shown == 0 || is_shown(shown - 1)? {
-            return Ok(shown);
+        if published == 0 || exists(published - 1)? {
+            return Ok(published);
         }
-        Ok(self.entries(table)?.range(..shown).next_back().map_or(0, |(last, _)| last + 1))
+        Ok(self.entries(table)?.range(..published).next_back().map_or(0, |(last, _)| last + 1))
     }
 
     /// Returns a table's data files that are not in `needed` and were written before `before`.
@@ -461,15 +461,15 @@ impl Folder {
         Ok(of)
     }
 
-    /// Applies `act` to each item, in parallel if the storage is remote.
+    /// Applies `work` to each item, in parallel if the storage is remote.
     fn map_items<T: Sync, A: Send>(
         &self,
         of: &[T],
-        act: impl Fn(&T) -> io::Result<A> + Sync,
+        work: impl Fn(&T) -> io::Result<A> + Sync,
     ) -> io::Result<Vec<A>> {
         match self.storage.path("") {
-            Some(_) => of.iter().map(act).collect(),
-            None => parallel_map(of, act),
+            Some(_) => of.iter().map(work).collect(),
+            None => parallel_map(of, work),
         }
     }
 }

@@ -17,9 +17,9 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 /// Maximum number of jobs queued for the writer.
-const WAITING_MAX: usize = 4;
+const QUEUED_JOBS_MAX: usize = 4;
 /// How many recent imports and reverts are remembered, to avoid duplicate audit entries.
-const AUDITED_MAX: usize = 64;
+const REMEMBERED_AUDITS_MAX: usize = 64;
 /// How often a waiting job checks the lease, which can expire without a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a job waits for a second region. Must be shorter than the API's request timeout.
@@ -97,7 +97,7 @@ impl ImportQueue {
         answer: ImportResultSender,
     ) -> Result<(), BatchImportError> {
         let mut waiting = lock(&self.waiting);
-        if waiting.len() >= WAITING_MAX {
+        if waiting.len() >= QUEUED_JOBS_MAX {
             return Err(BatchImportError::Busy);
         }
         waiting.push_back((work, answer));
@@ -125,14 +125,14 @@ impl ImportQueue {
         note: Option<&ImportNote>,
         audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
     ) -> Result<(), BatchImportError> {
-        let act = note.map(|note| (note.id.clone(), note.by.clone(), note.reverts));
-        if act.as_ref().is_some_and(|act| lock(&self.audited).contains(act)) {
+        let key = note.map(|note| (note.id.clone(), note.by.clone(), note.reverts));
+        if key.as_ref().is_some_and(|key| lock(&self.audited).contains(key)) {
             return Ok(());
         }
         audit().await?;
         let mut audited = lock(&self.audited);
-        audited.truncate(AUDITED_MAX);
-        act.into_iter().for_each(|act| audited.push_front(act));
+        audited.truncate(REMEMBERED_AUDITS_MAX);
+        key.into_iter().for_each(|key| audited.push_front(key));
         Ok(())
     }
 }

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 /// Bytes between background syncs. Smaller files, including all files in the simulator, never start a thread.
-const SYNC_EVERY: u64 = 32 << 20;
+const SYNC_EVERY_BYTES: u64 = 32 << 20;
 
 pub struct IncomingFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: FileStream,
     hasher: blake3::Hasher,
-    unsynced: u64,
+    unsynced_bytes: u64,
     syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
@@ -28,13 +28,13 @@ impl IncomingFile {
     pub fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
         self.hasher.update(bytes);
-        self.unsynced += bytes.len() as u64;
+        self.unsynced_bytes += bytes.len() as u64;
         let is_idle = self.syncing.as_ref().is_none_or(JoinHandle::is_finished);
-        if self.unsynced >= SYNC_EVERY && is_idle {
+        if self.unsynced_bytes >= SYNC_EVERY_BYTES && is_idle {
             self.wait_for_sync()?;
             let mut file = self.disk.open(&self.path, OpenMode::Write)?;
             self.syncing = Some(thread::spawn(move || file.sync_data()));
-            self.unsynced = 0;
+            self.unsynced_bytes = 0;
         }
         Ok(())
     }
@@ -62,7 +62,7 @@ impl Folder {
         let mut hasher = blake3::Hasher::new();
         // Hashing leaves the stream at its end, ready for the next part.
         hasher.update_reader(&mut file)?;
-        Ok(IncomingFile { disk: self.disk.clone(), path, file, hasher, unsynced: 0, syncing: None })
+        Ok(IncomingFile { disk: self.disk.clone(), path, file, hasher, unsynced_bytes: 0, syncing: None })
     }
 
     /// Moves a received file into its table if its hash and length match. Otherwise deletes it and fails.

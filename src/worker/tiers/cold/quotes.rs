@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 /// How long quotes are buffered: long enough to page approvers and move the scope.
 const BUFFER_SECONDS: u64 = 30 * 60;
 /// Maximum seconds of one pair's quotes per version. The rest goes into later versions.
-const SECONDS_MAX: u64 = 10 * 60;
+const SECONDS_PER_VERSION_MAX: u64 = 10 * 60;
 
 /// The seconds that the `quotes` table covers, by pair.
 pub type CoveredSeconds = BTreeMap<String, IdSet>;
@@ -86,7 +86,7 @@ impl RecentQuotes {
         }
     }
 
-    /// Returns a pair's buffered quotes after the second `after`, spanning at most [`SECONDS_MAX`].
+    /// Returns a pair's buffered quotes after the second `after`, spanning at most [`SECONDS_PER_VERSION_MAX`].
     fn quotes_after(&self, source: &Source, after: u64) -> Vec<(u64, Quote)> {
         let all = lock(&self.runs);
         let seconds =
@@ -95,7 +95,7 @@ impl RecentQuotes {
             });
         let mut seconds = seconds.peekable();
         let first = seconds.peek().map_or(0, |(second, _)| *second);
-        seconds.take_while(|(second, _)| *second < first + SECONDS_MAX).collect()
+        seconds.take_while(|(second, _)| *second < first + SECONDS_PER_VERSION_MAX).collect()
     }
 }
 
@@ -128,14 +128,14 @@ impl NewQuotes {
             let seconds = IdRange { first: before.unwrap_or(*first), last: *last };
             gained.entry(pair.clone()).or_default().insert_range(seconds);
             self.last.insert(pair, *last);
-            rows.extend(new.into_iter().map(|(second, quote)| row(source, second, quote)));
+            rows.extend(new.into_iter().map(|(second, quote)| to_table_quote(source, second, quote)));
         }
         rows.sort_by(|a, b| (&a.venue, &a.symbol, a.at_us).cmp(&(&b.venue, &b.symbol, b.at_us)));
         (!rows.is_empty()).then_some((rows, gained))
     }
 }
 
-fn row(source: &Source, second: u64, quote: Quote) -> quotes::TableQuote {
+fn to_table_quote(source: &Source, second: u64, quote: Quote) -> quotes::TableQuote {
     let price = |level: Level| to_table_scale(level.price.into(), quote.price_scale);
     let quantity = |level: Level| to_table_scale(level.qty.into(), quote.qty_scale);
     quotes::TableQuote {
@@ -204,9 +204,9 @@ mod tests {
         let mut new = NewQuotes::new(recent);
         let (mut versions, mut last) = (0, 0);
         while let [(first, _), .., (end, _)] = next(&mut new)[..] {
-            assert!(end - first < SECONDS_MAX && (last == 0 || first == last + 1));
+            assert!(end - first < SECONDS_PER_VERSION_MAX && (last == 0 || first == last + 1));
             (versions, last) = (versions + 1, end);
         }
-        assert_eq!((versions, last), (BUFFER_SECONDS / SECONDS_MAX, 3 * BUFFER_SECONDS));
+        assert_eq!((versions, last), (BUFFER_SECONDS / SECONDS_PER_VERSION_MAX, 3 * BUFFER_SECONDS));
     }
 }

@@ -47,7 +47,7 @@ const FETCH_BATCH_BYTES: u64 = 64 << 20;
 /// A partial scan stops at the next day boundary after this time, well within the API's request timeout.
 const PARTIAL_SCAN_DURATION: Duration = Duration::from_secs(20);
 /// Maximum number of missing files that are listed by name. The rest are only counted.
-const NAMED_MAX: usize = 20;
+const LISTED_PATHS_MAX: usize = 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
@@ -110,7 +110,7 @@ impl Inventory {
 
     fn add_missing(&mut self, file: String) {
         self.missing += 1;
-        if self.missing_paths.len() < NAMED_MAX {
+        if self.missing_paths.len() < LISTED_PATHS_MAX {
             self.missing_paths.push(file);
         }
     }
@@ -179,7 +179,7 @@ impl TableReplica {
                         found => found.map(drop),
                     }
                 }
-                () = self.damage.rescan_wanted() => {
+                () = self.damage.wait_for_rescan_request() => {
                     next = Instant::now();
                     Ok(())
                 }
@@ -214,31 +214,31 @@ impl TableReplica {
         // A version with missing files blocks its own publication and that of all later versions.
         let blocking_files = match self.publish().await {
             Err(ReplicaError::Missing(CopyError(files))) => files,
-            shown => shown.map(|_| Vec::new())?,
+            published => published.map(|_| Vec::new())?,
         };
         let _one = self.scan_lock.lock().await;
-        let (shown, mut found, begun) = (self.inventory(), BTreeMap::new(), Instant::now());
+        let (published, mut found, begun) = (self.inventory(), BTreeMap::new(), Instant::now());
         for table in self.copier.versions.run_query(|store| store.tables()).await? {
             let (first, day) = options.from.clone().unwrap_or_default();
             if table < first {
                 continue;
             }
             let day = if table == first { day } else { String::new() };
-            let seen = shown.get(&table).cloned().unwrap_or_default();
+            let saved = published.get(&table).cloned().unwrap_or_default();
             let at = until.unwrap_or(WallTime(u64::MAX));
             let snapshot = self.copier.query_table(&table, move |store, table| {
-                let (now, last) = (store.last_at(table, seen.versions, at)?, store.last(table)?);
+                let (now, last) = (store.last_at(table, saved.versions, at)?, store.last(table)?);
                 let Some((now, last)) = now.zip(last) else { return Ok(None) };
-                let reach = store.retained_range(&last, last.version.at)?;
+                let retention = store.retained_range(&last, last.version.at)?;
                 store.verify_files(table)?;
-                let files = store.files(table, now.version.at.min(reach.since))?;
-                Ok(Some((now, reach, files)))
+                let files = store.files(table, now.version.at.min(retention.since))?;
+                Ok(Some((now, retention, files)))
             });
             // Report files that block publication only in the first part of a partial scan.
             let is_first = day.is_empty();
             let blocking_files = blocking_files.iter().filter(|it| is_first && it.table == table);
             let blocking_files = blocking_files.map(|it| it.file.path());
-            let Some((last, reach, files)) = snapshot.await? else {
+            let Some((last, retention, files)) = snapshot.await? else {
                 let mut none = Inventory::default();
                 blocking_files.for_each(|file| none.add_missing(file));
                 if until.is_none() {
@@ -256,16 +256,16 @@ impl TableReplica {
             (now.verified_chain, now.breaks_at) = match verify_contents {
                 true => (Some((0, Hash::ZERO)), None),
                 false => {
-                    (seen.verified_chain.filter(|(next, _)| *next >= reach.first), seen.breaks_at)
+                    (saved.verified_chain.filter(|(next, _)| *next >= retention.first), saved.breaks_at)
                 }
             };
             if is_first {
-                self.verify_chain(&table, reach, &mut now).await?;
+                self.verify_chain(&table, retention, &mut now).await?;
                 let depth = if verify_contents { LogDepth::All } else { LogDepth::Newest };
                 self.scrub_log(&table, depth).await?;
             }
             let ends = options.from.as_ref().map(|_| begun + PARTIAL_SCAN_DURATION);
-            self.scan_files(&table, reach, files, &options, (day, ends), &mut now).await?;
+            self.scan_files(&table, retention, files, &options, (day, ends), &mut now).await?;
             for file in blocking_files {
                 if !now.missing_paths.contains(&file) {
                     now.add_missing(file);
@@ -276,7 +276,7 @@ impl TableReplica {
                 tracing::error!(%scope, table, missing, files = ?now.missing_paths, "files are missing in every region");
             }
             now.damaged = self.damage.recent(&table);
-            now.ahead = lock(&self.inventories).get(&table).map_or(0, |seen| seen.ahead);
+            now.ahead = lock(&self.inventories).get(&table).map_or(0, |saved| saved.ahead);
             let is_part = now.next.is_some();
             if until.is_none() && is_first && !is_part {
                 self.save_scan_result(&table, &now);
@@ -291,22 +291,22 @@ impl TableReplica {
 
     /// Saves the results of a full scan. The version count is left unchanged, because publishing maintains it.
     fn save_scan_result(&self, table: &str, now: &Inventory) {
-        let mut seen = lock(&self.inventories);
-        let seen = seen.entry(table.to_owned()).or_default();
-        (seen.fetched, seen.missing) = (now.fetched, now.missing);
-        (seen.breaks_at, seen.verified_chain) = (now.breaks_at, now.verified_chain);
-        seen.missing_paths.clone_from(&now.missing_paths);
+        let mut saved = lock(&self.inventories);
+        let saved = saved.entry(table.to_owned()).or_default();
+        (saved.fetched, saved.missing) = (now.fetched, now.missing);
+        (saved.breaks_at, saved.verified_chain) = (now.breaks_at, now.verified_chain);
+        saved.missing_paths.clone_from(&now.missing_paths);
     }
 
     /// Verifies the hash chain of a table's versions, resuming from `now.verified_chain` if it is set.
     async fn verify_chain(
         &self,
         table: &str,
-        reach: RetainedRange,
+        retention: RetainedRange,
         now: &mut Inventory,
     ) -> Result<(), ReplicaError> {
         let (next, mut head) = now.verified_chain.unzip();
-        let mut next = next.unwrap_or(reach.first);
+        let mut next = next.unwrap_or(retention.first);
         while next < now.versions {
             let page = self.page(table, next, u64::MAX).await?;
             let page: Vec<VersionEntry> =
@@ -337,15 +337,15 @@ impl TableReplica {
     ) -> Result<(), ReplicaError> {
         let mut needed = Vec::new();
         for kept in files {
-            let is_in = kept.is_live_at(now.at);
-            let is_over = kept.until.is_some_and(|until| until <= since);
-            match (is_in, is_over) {
+            let is_live = kept.is_live_at(now.at);
+            let is_obsolete = kept.until.is_some_and(|until| until <= since);
+            match (is_live, is_obsolete) {
                 (true, true) => now.cleaned += 1,
                 (true, false) => now.add(&kept.file),
                 (false, _) => {}
             }
-            let is_readable = is_in || until.is_none() && kept.since <= now.at;
-            if kept.file.date >= from && !is_over && is_readable {
+            let is_readable = is_live || until.is_none() && kept.since <= now.at;
+            if kept.file.date >= from && !is_obsolete && is_readable {
                 needed.push(kept.file);
             }
         }

@@ -53,8 +53,8 @@ pub struct RollupOutput {
 
 impl Rollup {
     /// Resumes from the table's complete minutes.
-    pub fn resume(&mut self, whole: CompleteMinutes) {
-        self.complete_minutes = whole;
+    pub fn resume(&mut self, complete_so_far: CompleteMinutes) {
+        self.complete_minutes = complete_so_far;
     }
 
     /// Adds new one-minute candles, and returns the rows to write. `imported` has each pair's minutes at or near
@@ -65,11 +65,11 @@ impl Rollup {
     pub async fn add_minutes(
         &mut self,
         minutes: Vec<TableCandle>,
-        reach: WarmLogProgress,
+        progress: WarmLogProgress,
         imported: &IdsBySource,
         copier: &Copier,
     ) -> Result<RollupOutput, WriterError> {
-        let (days, complete_minutes) = self.plan(minutes, reach, imported);
+        let (days, complete_minutes) = self.plan(minutes, progress, imported);
         let mut summed = RollupOutput { complete_minutes, ..RollupOutput::default() };
         for (number, mut work) in days {
             let date = partition_date(WallTime(number * MINUTES_PER_DAY * MINUTE_US / 1_000));
@@ -101,7 +101,7 @@ impl Rollup {
     fn plan(
         &mut self,
         minutes: Vec<TableCandle>,
-        reach: WarmLogProgress,
+        progress: WarmLogProgress,
         imported: &IdsBySource,
     ) -> (BTreeMap<u64, DayRollup>, CompleteMinutes) {
         let (mut days, mut gained) = (BTreeMap::<u64, DayRollup>::new(), CompleteMinutes::new());
@@ -114,10 +114,10 @@ impl Rollup {
             days.entry(minute / MINUTES_PER_DAY).or_default().new.push(candle);
         }
         for (pair, minutes) in new {
-            let whole = self.complete_minutes.entry(pair.clone()).or_default();
-            let before = whole.last();
+            let complete_so_far = self.complete_minutes.entry(pair.clone()).or_default();
+            let before = complete_so_far.last();
             let Some(last) = before.max(minutes.last().copied()) else { continue };
-            let settled_to = reach.settled_to(&pair);
+            let settled_to = progress.settled_to(&pair);
             let over = settled_to.max(last + 1);
             // Intervals that ended earlier are already written. Of the rest, only those containing the last minute have
             // trades.
@@ -131,22 +131,22 @@ impl Rollup {
             });
             let due: BTreeSet<(Interval, u64)> = candles.collect();
             let ends = due.iter().map(|(interval, first)| first + interval.minutes() - 1).max();
-            let (last, follows) = (ends.unwrap_or(0).max(last), reach.is_contiguous);
-            if let Some(more) = newly_complete_range(before, &minutes, last, follows, settled_to) {
-                whole.insert_range(more);
+            let (last, is_contiguous) = (ends.unwrap_or(0).max(last), progress.is_contiguous);
+            if let Some(more) = newly_complete_range(before, &minutes, last, is_contiguous, settled_to) {
+                complete_so_far.insert_range(more);
                 gained.entry(pair.clone()).or_default().insert_range(more);
             }
             let near_import =
                 |minute: &u64| imported.get(&pair).is_some_and(|it| it.contains(*minute));
             // If imports adjoin the first live minute, earlier gaps are shown by each minute's `complete` flag instead.
-            let seam = whole.first().filter(near_import);
+            let import_boundary = complete_so_far.first().filter(near_import);
             for (interval, first) in due {
                 let end = first + interval.minutes();
-                let live_from = seam.filter(|seam| (first..end).contains(seam)).unwrap_or(first);
-                let is_whole = whole.contains_all(IdRange { first: live_from, last: end - 1 });
+                let live_from = import_boundary.filter(|import_boundary| (first..end).contains(import_boundary)).unwrap_or(first);
+                let is_complete = complete_so_far.contains_all(IdRange { first: live_from, last: end - 1 });
                 let work = days.entry(first / MINUTES_PER_DAY).or_default();
                 work.read_range(first..end);
-                work.due.entry(pair.clone()).or_default().insert((interval, first), is_whole);
+                work.due.entry(pair.clone()).or_default().insert((interval, first), is_complete);
             }
             // A new row needs a higher revision than the stored row, which may come from an import.
             for minute in minutes.into_iter().filter(|it| Some(*it) <= before || near_import(it)) {
@@ -162,12 +162,12 @@ fn newly_complete_range(
     before: Option<u64>,
     new: &BTreeSet<u64>,
     last: u64,
-    follows: bool,
+    is_contiguous: bool,
     to: u64,
 ) -> Option<IdRange> {
     let behind = before.map_or(0, |before| before + 1);
     let new = new.range(behind..).next().copied();
-    let gained = match (before.filter(|_| follows), new) {
+    let gained = match (before.filter(|_| is_contiguous), new) {
         (Some(before), _) => IdRange { first: before, last },
         (None, Some(new)) => IdRange { first: new, last },
         // Records were skipped, so start a separate range that later minutes can extend without bridging the gap.
@@ -203,8 +203,8 @@ impl DayRollup {
     /// Marks the longer candles that overlap a lost file as incomplete.
     fn mark_lost(&mut self, lost: &DataFile) {
         let (first, last) = (lost.first_us / MINUTE_US, lost.last_us / MINUTE_US);
-        for ((interval, begin), is_whole) in self.due.values_mut().flatten() {
-            *is_whole &= last < *begin || begin + interval.minutes() <= first;
+        for ((interval, begin), is_complete) in self.due.values_mut().flatten() {
+            *is_complete &= last < *begin || begin + interval.minutes() <= first;
         }
     }
 
@@ -213,7 +213,7 @@ impl DayRollup {
         let Self { mut new, due, read_range } = self;
         new.sort_by(cmp_by_key);
         let (mut new, mut sums) =
-            (new.into_iter().peekable(), Aggregator { due, ..Aggregator::default() });
+            (new.into_iter().peekable(), IntervalAggregator { due, ..IntervalAggregator::default() });
         candles::scan(files, |stored| {
             if read_range.contains(&(stored.open_us / MINUTE_US)) {
                 while let Some(earlier) = new.next_if(|new| cmp_by_key(new, &stored).is_lt()) {
@@ -229,7 +229,7 @@ impl DayRollup {
 
 /// Aggregates one-minute candles that arrive in table order.
 #[derive(Default)]
-struct Aggregator {
+struct IntervalAggregator {
     due: BTreeMap<String, DueIntervals>,
     /// The latest minute, held back because a higher revision may still replace it.
     last: Option<TableCandle>,
@@ -239,7 +239,7 @@ struct Aggregator {
     done: RollupOutput,
 }
 
-impl Aggregator {
+impl IntervalAggregator {
     /// Adds a candle that is not yet in the table. After a rollback of the warm log, the table may have a different
     /// candle with the same revision, so the revision is raised to supersede it.
     fn push_new(&mut self, mut candle: TableCandle) {
@@ -272,11 +272,11 @@ impl Aggregator {
         let at = minute.open_us / MINUTE_US;
         for interval in Interval::LONGER {
             let first = at - at % interval.minutes();
-            let Some(is_whole) = self.wanted.get(&(interval, first)) else { continue };
+            let Some(is_complete) = self.wanted.get(&(interval, first)) else { continue };
             match self.sums.get_mut(&(interval, first)) {
                 Some(sum) => series::add(sum, &minute),
                 None => {
-                    let complete = minute.complete && *is_whole;
+                    let complete = minute.complete && *is_complete;
                     let sum = TableCandle { complete, ..series::begin(interval, &minute) };
                     self.sums.insert((interval, first), sum);
                 }

@@ -201,19 +201,19 @@ pub(crate) fn host_disk() -> Arc<dyn Disk> {
     Arc::new(RealDisk::new(""))
 }
 
-/// Applies `act` to each item on up to [`MAX_CONCURRENT_REQUESTS`] threads, to hide network latency.
+/// Applies `work` to each item on up to [`MAX_CONCURRENT_REQUESTS`] threads, to hide network latency.
 pub fn parallel_map<T: Sync, A: Send>(
     of: &[T],
-    act: impl Fn(&T) -> io::Result<A> + Sync,
+    work: impl Fn(&T) -> io::Result<A> + Sync,
 ) -> io::Result<Vec<A>> {
     let mut done = Vec::with_capacity(of.len());
     for some in of.chunks(MAX_CONCURRENT_REQUESTS) {
-        let answers: io::Result<Vec<A>> = thread::scope(|scope| {
-            let running: Vec<_> = some.iter().map(|one| scope.spawn(|| act(one))).collect();
+        let results: io::Result<Vec<A>> = thread::scope(|scope| {
+            let running: Vec<_> = some.iter().map(|one| scope.spawn(|| work(one))).collect();
             let failed = || Err(io::Error::other("a thread failed"));
             running.into_iter().map(|one| one.join().unwrap_or_else(|_| failed())).collect()
         });
-        done.extend(answers?);
+        done.extend(results?);
     }
     Ok(done)
 }

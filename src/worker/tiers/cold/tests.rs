@@ -573,8 +573,8 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
     }
     let entries =
         east.copier.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 99)).await;
-    let told = entries.unwrap().into_iter().filter(|entry| entry.version.settings.is_some());
-    assert_eq!(told.count(), 1, "the table is described once");
+    let declared = entries.unwrap().into_iter().filter(|entry| entry.version.settings.is_some());
+    assert_eq!(declared.count(), 1, "the table is described once");
     let [a, b] = sites.map(|site| site.replica.inventory()[TRADES].clone());
     assert_eq!(a, b);
     // When a version from before the compaction is scanned, cleaned-up files are neither missing nor fetched.

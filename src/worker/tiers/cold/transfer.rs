@@ -21,7 +21,7 @@ pub const FILES_PER_REQUEST: usize = 256;
 /// Bytes that the sender reads from a file at once.
 pub const READ_BYTES: usize = 4 << 20;
 /// Maximum size of one part. A receiver that is slower than the network buffers a few dozen parts.
-pub const PART_BYTES: usize = 256 << 10;
+pub const PART_BYTES_MAX: usize = 256 << 10;
 
 /// A request for files. More requests may follow on the same stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

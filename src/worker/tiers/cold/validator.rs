@@ -41,7 +41,7 @@ type Heads = BTreeMap<String, (u64, Hash)>;
 pub struct TableValidator {
     pub sink: Sink,
     pub replica: Arc<TableReplica>,
-    pub others: PeerRegions,
+    pub peers: PeerRegions,
     pub results: Arc<CheckResults>,
     pub clock: Arc<dyn Clock>,
 }
@@ -50,12 +50,12 @@ impl TableValidator {
     /// Returns each table's published files, newest first.
     async fn published_files(&self) -> Result<Vec<(String, Vec<DataFile>)>, StoreError> {
         let mut tables = Vec::new();
-        for (table, shown) in self.replica.inventory() {
+        for (table, published) in self.replica.inventory() {
             let files = self.replica.copier.query_table(&table, |store, table| {
                 store.verify_files(table).and_then(|()| store.live_files(table))
             });
             let mut files = files.await?;
-            files.retain(|kept| kept.since <= shown.at);
+            files.retain(|kept| kept.since <= published.at);
             files.sort_by_key(|kept| Reverse(kept.since));
             tables.push((table, files.into_iter().map(|kept| kept.file).collect()));
         }
@@ -66,11 +66,11 @@ impl TableValidator {
     async fn verify(&self, table: &str, files: Vec<DataFile>) -> Result<bool, ReplicaError> {
         let damaged =
             self.replica.copier.in_table(table, |folder, table| folder.damaged(table, files));
-        let is_whole = self.replica.repair(table, damaged.await?).await.is_empty();
-        if !is_whole {
+        let is_intact = self.replica.repair(table, damaged.await?).await.is_empty();
+        if !is_intact {
             self.replica.damage.rescan();
         }
-        Ok(is_whole)
+        Ok(is_intact)
     }
 
     async fn check_files(&self) -> Result<(), ReplicaError> {
@@ -118,10 +118,10 @@ impl TableValidator {
     /// Compares table heads with other regions. Returns the result, and whether it is inconclusive because a region was
     /// at a different log position.
     async fn compare_heads(&self) -> Result<(CheckResult, bool), StoreError> {
-        let (at, own) = self.replica.copier.versions.run_query(|store| heads(store)).await?;
+        let (at, own) = self.replica.copier.versions.run_query(|store| table_heads(store)).await?;
         let (mut differs, mut is_catching_up) = (None, false);
-        for region in self.others.reachable() {
-            match self.others.compare::<Heads>(&region, &(), at).await {
+        for region in self.peers.reachable() {
+            match self.peers.compare::<Heads>(&region, &(), at).await {
                 ComparisonResponse::Comparable(other) if other == own => {
                     return Ok((CheckResult::Pass, false));
                 }
@@ -137,7 +137,7 @@ impl TableValidator {
             }
         }
         let Some((region, _)) = differs else {
-            return Ok((self.others.inconclusive(is_catching_up), is_catching_up));
+            return Ok((self.peers.inconclusive(is_catching_up), is_catching_up));
         };
         Ok((
             CheckResult::Fail(format!("the tables' versions differ from those in {region}")),
@@ -169,13 +169,13 @@ impl Validator for TableValidator {
         // The inventory is empty until the first scan has finished.
         tokio::time::sleep(Duration::from_secs(2)).await;
         if let Err(error) = self.replica.scrub_logs(LogDepth::Paced).await {
-            tracing::warn!(scope = %self.others.scope, %error, "cannot scrub the tables' logs");
+            tracing::warn!(scope = %self.peers.scope, %error, "cannot scrub the tables' logs");
         }
         for (table, files) in self.published_files().await.unwrap_or_default() {
             for file in files {
                 let begun = self.clock.boot();
                 if let Err(error) = self.verify(&table, vec![file]).await {
-                    tracing::warn!(scope = %self.others.scope, table, %error, "the scrub cannot read a file");
+                    tracing::warn!(scope = %self.peers.scope, table, %error, "the scrub cannot read a file");
                     break;
                 }
                 rest_after(self.clock.boot() - begun).await;
@@ -205,13 +205,13 @@ impl Validator for TableValidator {
     }
 
     async fn handle_comparison(&self, _: &[u8]) -> Result<Bytes, ServiceError> {
-        let heads = self.replica.copier.versions.run_query(|store| heads(store)).await;
+        let heads = self.replica.copier.versions.run_query(|store| table_heads(store)).await;
         heads.map(|heads| encode(&heads)).map_err(|error| ServiceError(error.to_string()))
     }
 
     /// Reports row counts in trades, which users expect, instead of in table versions, which the log counts.
     async fn extend_report(&self, report: &mut ScopeReport) {
-        if !self.others.session.has_cluster_version(CHECKS_SINCE) {
+        if !self.peers.session.has_cluster_version(CHECKS_SINCE) {
             if self.replica.inventory().values().any(|table| table.missing > 0) {
                 report.checks.insert(Check::Files.to_string(), Verdict::Inconclusive);
             }
@@ -227,17 +227,17 @@ impl Validator for TableValidator {
             }
         };
         // Update the counts in the sink, because the merge plan and the merge identify forks by a digest of them.
-        drop(timeout(REPORT_WAIT, self.sink.count_fork_rows_with(trades_in)).await);
+        drop(timeout(REPORT_WAIT, self.sink.count_fork_rows_with(count_new_trades)).await);
         report.forks = self.sink.view().forks;
     }
 }
 
-fn trades_in(record: &[u8]) -> u64 {
+fn count_new_trades(record: &[u8]) -> u64 {
     decode_record_entries(record)
         .map_or(0, |(_, entries)| entries.iter().map(VersionEntry::new_trades).sum())
 }
 
-fn heads(store: &VersionStore) -> Result<(Position, Heads), StoreError> {
+fn table_heads(store: &VersionStore) -> Result<(Position, Heads), StoreError> {
     let mut heads = Heads::new();
     for table in store.tables()? {
         heads.extend(store.last(&table)?.map(|last| (table, (last.version.number, last.head()))));

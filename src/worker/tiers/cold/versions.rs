@@ -19,13 +19,13 @@ use crate::storage::fenced_log::store::{RowPage, StoreError};
 use cryptorun_archive::version::Version;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
-use files::{files, files_by_end};
-use regions::regions;
+use files::{create_files, create_until_index};
+use regions::create_regions;
 use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
 use std::collections::BTreeMap;
 
 /// Maximum length of a table name.
-const NAME_MAX: usize = 64;
+const TABLE_NAME_BYTES_MAX: usize = 64;
 /// Prefix of a source name in the `ids` table, marking ids that the record removed. Sorts before all source names.
 const RELEASED_PREFIX: char = '-';
 
@@ -57,7 +57,7 @@ impl VersionEntry {
     /// Encodes the entry as one row of a log record.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.bytes.len() + self.table.len() + 16);
-        out.push(u8::try_from(self.table.len()).unwrap_or(0)); // At most `NAME_MAX`.
+        out.push(u8::try_from(self.table.len()).unwrap_or(0)); // At most `TABLE_NAME_BYTES_MAX`.
         out.extend(self.table.as_bytes());
         out.extend(self.version.number.to_le_bytes());
         out.extend(u32::try_from(self.bytes.len()).unwrap_or(u32::MAX).to_le_bytes());
@@ -65,14 +65,14 @@ impl VersionEntry {
         out
     }
 
-    fn decode(take: &mut FieldReader<'_>) -> Result<Self, RecordError> {
-        let len = usize::from(take.u8("table")?);
-        let name = std::str::from_utf8(take.slice(len, "table")?).ok();
+    fn decode(reader: &mut FieldReader<'_>) -> Result<Self, RecordError> {
+        let len = usize::from(reader.u8("table")?);
+        let name = std::str::from_utf8(reader.slice(len, "table")?).ok();
         let table = name.filter(|name| is_valid_table_name(name));
         let table = table.ok_or(RecordError::Malformed { field: "table" })?;
-        let number = take.u64("version")?;
-        let len = take.u32("entry")? as usize;
-        let bytes = take.slice(len, "entry")?.to_vec();
+        let number = reader.u64("version")?;
+        let len = reader.u32("entry")? as usize;
+        let bytes = reader.slice(len, "entry")?.to_vec();
         let version = Version::parse(number, &bytes)
             .map_err(|_| RecordError::Malformed { field: "entry" })?;
         Ok(Self { table: table.to_owned(), version, bytes })
@@ -82,18 +82,18 @@ impl VersionEntry {
 /// Returns whether `name` is a valid table name. The name is used as a folder name.
 pub fn is_valid_table_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
-    !name.is_empty() && name.len() <= NAME_MAX && name.bytes().all(plain)
+    !name.is_empty() && name.len() <= TABLE_NAME_BYTES_MAX && name.bytes().all(plain)
 }
 
 /// Decodes a log record into its header and table versions.
 pub fn decode_record_entries(
     record: &[u8],
 ) -> Result<(BatchHeader, Vec<VersionEntry>), RecordError> {
-    let mut take = FieldReader { bytes: record, at: 0 };
-    let header = read_header(&mut take)?;
-    let entries = (0..header.rows).map(|_| VersionEntry::decode(&mut take));
+    let mut reader = FieldReader { bytes: record, at: 0 };
+    let header = read_header(&mut reader)?;
+    let entries = (0..header.rows).map(|_| VersionEntry::decode(&mut reader));
     let entries = entries.collect::<Result<_, _>>()?;
-    take.expect_end()?;
+    reader.expect_end()?;
     Ok((header, entries))
 }
 
@@ -109,15 +109,15 @@ pub type SharedVersionStore = SharedStore<VersionTable>;
 
 /// SQL that creates the `version` and `ids` tables. `ids` has each record's trade ids, and under `seq` 0 the union of
 /// those that can no longer be rolled back.
-macro_rules! tables {
-    ($before:literal) => {
+macro_rules! create_tables {
+    ($prefix:literal) => {
         concat!(
             "CREATE TABLE IF NOT EXISTS ",
-            $before,
+            $prefix,
             "version (name TEXT NOT NULL, number INTEGER NOT NULL, seq INTEGER NOT NULL, entry BLOB NOT NULL,
                sum INTEGER, PRIMARY KEY (name, number)) WITHOUT ROWID;
              CREATE TABLE IF NOT EXISTS ",
-            $before,
+            $prefix,
             "ids (seq INTEGER NOT NULL, name TEXT NOT NULL, source TEXT NOT NULL, ids BLOB NOT NULL,
                PRIMARY KEY (seq, name, source)) WITHOUT ROWID;"
         )
@@ -125,15 +125,15 @@ macro_rules! tables {
 }
 
 /// The `SELECT` clause that [`read_entry_row`] expects. Versions staged by an older release have no checksum.
-macro_rules! selected {
+macro_rules! select_entry {
     () => {
         "SELECT name, number, entry, coalesce(sum = checksum(name, number, seq, entry), 1)"
     };
 }
-use selected;
+use select_entry;
 
 const LAST_UP_TO_SEQ: &str = concat!(
-    selected!(),
+    select_entry!(),
     " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
 );
 
@@ -141,8 +141,8 @@ impl TierTables for VersionTable {
     type Row = VersionEntry;
     type Observer = ids::TradeTotals;
 
-    const SCHEMA: &'static str = concat!(tables!(""), regions!());
-    const CREATE_STAGED: &'static str = concat!(tables!("staged_"), files!("staged_"));
+    const SCHEMA: &'static str = concat!(create_tables!(""), create_regions!());
+    const CREATE_STAGED: &'static str = concat!(create_tables!("staged_"), create_files!("staged_"));
     const DROP_STAGED: &'static str = "DROP TABLE IF EXISTS staged_version;
         DROP TABLE IF EXISTS staged_ids; DROP TABLE IF EXISTS staged_file;
         DROP TABLE IF EXISTS staged_settings;";
@@ -150,7 +150,7 @@ impl TierTables for VersionTable {
         "DROP TABLE version; DROP TABLE ids; DROP TABLE file; DROP TABLE settings;
          ALTER TABLE staged_version RENAME TO version; ALTER TABLE staged_ids RENAME TO ids;
          ALTER TABLE staged_file RENAME TO file; ALTER TABLE staged_settings RENAME TO settings;",
-        files_by_end!()
+        create_until_index!()
     );
 
     const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
@@ -169,7 +169,7 @@ impl TierTables for VersionTable {
     }
 
     fn verify_staged(db: &Connection) -> rusqlite::Result<()> {
-        recovery::walk(db, "staged_", |_, _| Ok(()))
+        recovery::for_each_version(db, "staged_", |_, _| Ok(()))
     }
 
     /// Salvages all versions or none, because a gap would lose track of files that readers need.
@@ -178,7 +178,7 @@ impl TierTables for VersionTable {
         _: Position,
         keep: &mut dyn FnMut(&VersionEntry) -> rusqlite::Result<()>,
     ) -> rusqlite::Result<Position> {
-        recovery::walk(db, "", |_, entry| keep(entry))?;
+        recovery::for_each_version(db, "", |_, entry| keep(entry))?;
         sqlite::position(db)
     }
 
@@ -187,9 +187,9 @@ impl TierTables for VersionTable {
     }
 
     fn decode_row(bytes: &[u8]) -> Result<VersionEntry, RecordError> {
-        let mut take = FieldReader { bytes, at: 0 };
-        let entry = VersionEntry::decode(&mut take)?;
-        take.expect_end()?;
+        let mut reader = FieldReader { bytes, at: 0 };
+        let entry = VersionEntry::decode(&mut reader)?;
+        reader.expect_end()?;
         Ok(entry)
     }
 
@@ -228,7 +228,7 @@ impl TierTables for VersionTable {
         let (name, number) = after.and_then(|key| key.split_once(' ')).unwrap_or_default();
         let number: i64 = number.parse().unwrap_or(-1);
         let mut query = db.prepare_cached(concat!(
-            selected!(),
+            select_entry!(),
             " FROM version WHERE (name, number) > (?1, ?2) ORDER BY name, number"
         ))?;
         let mut found = query.query(params![name, number])?;
@@ -247,7 +247,7 @@ impl TierTables for VersionTable {
     }
 }
 
-/// Reads a row of [`selected`] and verifies its checksum.
+/// Reads a row of [`select_entry`] and verifies its checksum.
 fn read_entry_row(row: &Row<'_>) -> rusqlite::Result<VersionEntry> {
     let (table, number, bytes): (String, i64, Vec<u8>) = (row.get(0)?, row.get(1)?, row.get(2)?);
     match Version::parse(number.cast_unsigned(), &bytes) {
@@ -256,37 +256,37 @@ fn read_entry_row(row: &Row<'_>) -> rusqlite::Result<VersionEntry> {
     }
 }
 
-fn put(tx: &Transaction<'_>, before: &str, seq: u64, row: &VersionEntry) -> rusqlite::Result<()> {
+fn put(tx: &Transaction<'_>, prefix: &str, seq: u64, row: &VersionEntry) -> rusqlite::Result<()> {
     let VersionEntry { table, version, bytes } = row;
     tx.prepare_cached(&format!(
-        "INSERT INTO {before}version (name, number, seq, entry, sum)
+        "INSERT INTO {prefix}version (name, number, seq, entry, sum)
          VALUES (?1, ?2, ?3, ?4, checksum(?1, ?2, ?3, ?4))"
     ))?
     .execute(params![table, version.number.cast_signed(), seq.cast_signed(), bytes])?;
-    put_derived(tx, before, seq, row)
+    put_derived(tx, prefix, seq, row)
 }
 
 fn put_derived(
     tx: &Transaction<'_>,
-    before: &str,
+    prefix: &str,
     seq: u64,
     row: &VersionEntry,
 ) -> rusqlite::Result<()> {
     let VersionEntry { table, version, .. } = row;
-    files::put(tx, before, row)?;
-    imports::put(tx, before, seq, row)?;
+    files::put(tx, prefix, row)?;
+    imports::put(tx, prefix, seq, row)?;
     for (source, ids) in &version.notes.released {
-        add_ids(tx, before, seq, (table, &format!("{RELEASED_PREFIX}{source}")), ids::ranges(ids))?;
+        add_ids(tx, prefix, seq, (table, &format!("{RELEASED_PREFIX}{source}")), ids::ranges(ids))?;
     }
     for (source, ids) in &version.ids {
-        add_ids(tx, before, seq, (table, source), ids::ranges(ids))?;
+        add_ids(tx, prefix, seq, (table, source), ids::ranges(ids))?;
     }
     Ok(())
 }
 
 fn add_ids(
     tx: &Transaction<'_>,
-    before: &str,
+    prefix: &str,
     seq: u64,
     (name, source): (&str, &str),
     more: impl Iterator<Item = IdRange>,
@@ -294,7 +294,7 @@ fn add_ids(
     // `seq` 0 holds the union of all settled records, so released ids are subtracted from it.
     let released = source.strip_prefix(RELEASED_PREFIX).filter(|_| seq == 0);
     let source = released.unwrap_or(source);
-    let get = format!("SELECT ids FROM {before}ids WHERE seq = ?1 AND name = ?2 AND source = ?3");
+    let get = format!("SELECT ids FROM {prefix}ids WHERE seq = ?1 AND name = ?2 AND source = ?3");
     let key = (seq.cast_signed(), name, source);
     let known: Option<Vec<u8>> =
         tx.prepare_cached(&get)?.query_row(key, |row| row.get(0)).optional()?;
@@ -305,7 +305,7 @@ fn add_ids(
     let bytes: Vec<u8> =
         ids.ranges().flat_map(|ids| [ids.first, ids.last]).flat_map(u64::to_le_bytes).collect();
     tx.prepare_cached(&format!(
-        "INSERT OR REPLACE INTO {before}ids (seq, name, source, ids) VALUES (?1, ?2, ?3, ?4)"
+        "INSERT OR REPLACE INTO {prefix}ids (seq, name, source, ids) VALUES (?1, ?2, ?3, ?4)"
     ))?
     .execute(params![seq.cast_signed(), name, source, bytes])?;
     Ok(())
@@ -334,7 +334,7 @@ impl SqliteStore<VersionTable> {
     ) -> Result<Vec<VersionEntry>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let sql = concat!(
-            selected!(),
+            select_entry!(),
             " FROM version WHERE name = ?1 AND number >= ?2 AND seq <= ?3 ORDER BY number LIMIT ?4"
         );
         let seq = i64::try_from(seq).unwrap_or(i64::MAX);

@@ -29,7 +29,7 @@ use crate::tiers::cold::closed::ClosedCandles;
 use crate::tiers::cold::copier::{Copier, CopyError};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
-use crate::tiers::cold::compaction::Merger;
+use crate::tiers::cold::compaction::Compactor;
 use crate::tiers::cold::quotes::NewQuotes;
 use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
@@ -67,7 +67,7 @@ use tokio::sync::{Notify, mpsc};
 /// Bytes read from the event log at once.
 const READ_BYTES: usize = 256 << 10;
 /// Maximum number of trades buffered for one version.
-const TRADES_MAX: usize = 500_000;
+const BUFFERED_TRADES_MAX: usize = 500_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum WriterError {
@@ -82,10 +82,10 @@ pub enum WriterError {
     #[error(transparent)]
     Missing(#[from] CopyError),
     #[error(
-        "table {table} shows {shown} versions and this worker's state knows {known}: restore its newer state, or \
+        "table {table} shows {published} versions and this worker's state knows {known}: restore its newer state, or \
          discard those versions with: cryptorun cold rollback"
     )]
-    Ahead { table: &'static str, shown: u64, known: u64 },
+    Ahead { table: &'static str, published: u64, known: u64 },
     #[error("the worker is stopping")]
     Stopped,
 }
@@ -106,9 +106,9 @@ pub struct TableWriter {
     rollup: Rollup,
     /// Source of quote rows, if quotes are enabled for the scope.
     quotes: Option<NewQuotes>,
-    merger: Merger,
+    compactor: Compactor,
     /// How long replaced files are retained for time-travel reads.
-    keep: Duration,
+    retention_period: Duration,
     /// How long a past day must be unchanged before it gets CSV copies. `None` disables CSV copies.
     csv_after: Option<Duration>,
     /// State that exists only while this worker is the scope's writer.
@@ -207,10 +207,10 @@ impl TableWriter {
         copier: Arc<Copier>,
         clock: Arc<dyn Clock>,
         closed: Option<ClosedCandles>,
-        keep: Duration,
+        retention_period: Duration,
     ) -> Self {
         Self {
-            merger: Merger::new(Arc::clone(&copier)),
+            compactor: Compactor::new(Arc::clone(&copier)),
             consumer,
             sources,
             copier,
@@ -218,7 +218,7 @@ impl TableWriter {
             closed,
             rollup: Rollup::default(),
             quotes: None,
-            keep,
+            retention_period,
             csv_after: None,
             writing: None,
             pending_import_reply: None,
@@ -246,10 +246,10 @@ impl TableWriter {
     async fn ensure_not_behind_tables(&self) -> Result<(), WriterError> {
         for table in TABLES {
             let known = self.copier.query_table(table, VersionStore::version_count).await?;
-            let shown =
+            let published =
                 self.copier.in_folder(move |folder| folder.published_count(table, known)).await?;
-            if shown > known {
-                return Err(WriterError::Ahead { table, shown, known });
+            if published > known {
+                return Err(WriterError::Ahead { table, published, known });
             }
         }
         Ok(())
@@ -290,7 +290,7 @@ impl TableWriter {
     }
 
     fn is_full(&self) -> bool {
-        self.writing.as_ref().is_some_and(|writing| writing.new.len() >= TRADES_MAX)
+        self.writing.as_ref().is_some_and(|writing| writing.new.len() >= BUFFERED_TRADES_MAX)
     }
 
     /// Returns the time up to which all sources' events have been processed.
@@ -327,7 +327,7 @@ impl TableWriter {
         notes.clock_offset_ms =
             offset.filter(|it| it.lower_bound_ms() > CLOCK_WARN_MS).map(|it| it.ms);
         let replaces = !replaced.is_empty();
-        let told = self.versions().run_query(move |store| {
+        let declared = self.versions().run_query(move |store| {
             if replaces {
                 store.verify_files(table)?; // Otherwise a damaged row would spread to every region's log.
             }
@@ -339,7 +339,7 @@ impl TableWriter {
                 (table == TRADES).then(|| store.ownership()).transpose()?,
             ))
         });
-        let (last, settings, stated, ownership) = told.await?;
+        let (last, settings, stated, ownership) = declared.await?;
         if let Some(ownership) = ownership {
             // An earlier import loses ownership of ids that are released, or that this version adds within its time
             // range.
@@ -348,7 +348,7 @@ impl TableWriter {
                 let released = released.iter().map(|it| IdRange { first: it.first, last: it.last });
                 changed.entry(source.clone()).or_default().insert_all(&released.collect());
             }
-            notes.disowned = spans(ownership.within(&changed));
+            notes.disowned = to_id_spans(ownership.within(&changed));
         }
         let now = self.clock.wall();
         let (number, at, previous) = match &last {
@@ -358,18 +358,18 @@ impl TableWriter {
             }
             None => (0, now, Hash::ZERO),
         };
-        let retention = if table == TRADES_CSV { csv_copies::CSV_RETENTION } else { self.keep };
+        let retention = if table == TRADES_CSV { csv_copies::CSV_RETENTION } else { self.retention_period };
         let retention_s = retention.as_secs().max(1);
         let created = settings.map_or(at, |settings| settings.created);
         let stated = stated.map(|entry| entry.bytes).unwrap_or_default();
         let schema = schema::from_entry(&stated).unwrap_or_default();
-        let grown = schema::evolve(table, &schema);
-        let is_outdated = grown.is_some() || !has_current_settings(&stated);
+        let evolved = schema::evolve(table, &schema);
+        let is_outdated = evolved.is_some() || !has_current_settings(&stated);
         let settings = Some(TableSettings { created, retention_s })
-            .filter(|told| settings != Some(*told) || is_outdated);
-        let schema = grown.unwrap_or(schema);
+            .filter(|declared| settings != Some(*declared) || is_outdated);
+        let schema = evolved.unwrap_or(schema);
         let write = move |folder: &Folder| {
-            let (files, ids) = (write(folder)?, spans(ids));
+            let (files, ids) = (write(folder)?, to_id_spans(ids));
             let version =
                 Version { number, at, token, previous, settings, files, replaced, ids, notes };
             Ok(VersionEntry::with_schema(table, version, &schema))
@@ -396,15 +396,15 @@ impl TableWriter {
         &mut self,
         token: Token,
     ) -> Result<Option<VersionEntry>, WriterError> {
-        let (table, merged) = self.merger.next(self.clock.wall()).await?;
+        let (table, merged) = self.compactor.take_finished(self.clock.wall()).await?;
         let files: Vec<DataFile> = merged.iter().map(|it| it.file.clone()).collect();
         let replaced: Vec<DataFile> = merged.into_iter().flat_map(|it| it.replaced).collect();
         if files.is_empty() {
             return Ok(None);
         }
         let live = BTreeSet::from_iter(self.copier.live_files(table).await?);
-        let made = files.clone();
-        let are_here = move |folder: &Folder| Ok(folder.missing(table, made)?.is_empty());
+        let built = files.clone();
+        let are_here = move |folder: &Folder| Ok(folder.missing(table, built)?.is_empty());
         let are_live = replaced.iter().all(|file| live.contains(file));
         if !are_live || !self.copier.in_folder(are_here).await? {
             return Ok(None);
@@ -468,7 +468,7 @@ fn contains(sets: &IdsBySource, source: &str, id: u64) -> bool {
     sets.get(source).is_some_and(|set| set.contains(id))
 }
 
-fn spans(ids: IdsBySource) -> Ids {
+fn to_id_spans(ids: IdsBySource) -> Ids {
     let span = |ids: IdRange| IdSpan { first: ids.first, last: ids.last };
     ids.into_iter()
         .filter(|(_, ids)| !ids.is_empty())
@@ -508,7 +508,7 @@ impl TierWriter for TableWriter {
 
     fn end(&mut self) {
         (self.writing, self.pending_import_reply) = (None, None);
-        self.merger.stop();
+        self.compactor.stop();
         self.copier.pending_losses.clear();
         self.copier.imports.clear();
         self.consumer.rewind();
@@ -529,15 +529,15 @@ impl TierWriter for TableWriter {
         let held =
             |source: &Source| writing.ids.get(&source.to_string()).cloned().unwrap_or_default();
         ready.proofs = self.prover.as_mut().map(|prover| prover.prove(&self.sources, held));
-        let mut made = Vec::new();
+        let mut built = Vec::new();
         let new = std::mem::take(&mut writing.new);
         let covers = std::mem::take(&mut writing.covers);
         if !new.is_empty() {
-            made.push(self.build_trades_version(new, covers, token).await?);
+            built.push(self.build_trades_version(new, covers, token).await?);
         }
-        made.extend(self.build_candle_versions(token).await?);
-        made.extend(self.build_quotes_version(token).await?);
-        let PendingWrite { rows, count, .. } = to_write(&made);
+        built.extend(self.build_candle_versions(token).await?);
+        built.extend(self.build_quotes_version(token).await?);
+        let PendingWrite { rows, count, .. } = to_write(&built);
         Ok(PendingWrite { rows, count, ..ready })
     }
 
@@ -625,20 +625,20 @@ impl Maintenance for TableWriter {
                 self.copier.imports.work_available.notify_one();
             }
         }
-        let mut made = self.build_lost_files_version(token).await?;
-        if made.is_none() {
-            made = self.build_correction_version(token).await?;
+        let mut built = self.build_lost_files_version(token).await?;
+        if built.is_none() {
+            built = self.build_correction_version(token).await?;
         }
-        if made.is_none() {
-            made = self.build_expiry_version(token).await?;
+        if built.is_none() {
+            built = self.build_expiry_version(token).await?;
         }
-        if made.is_none() {
-            made = self.build_compaction_version(token).await?;
+        if built.is_none() {
+            built = self.build_compaction_version(token).await?;
         }
-        if made.is_none() {
-            made = self.build_csv_version(token).await?;
+        if built.is_none() {
+            built = self.build_csv_version(token).await?;
         }
-        Ok(to_write(made.as_slice()))
+        Ok(to_write(built.as_slice()))
     }
 
     fn import_waiting(&self) -> Arc<Notify> {

@@ -66,12 +66,12 @@ pub struct TradesPage {
 impl CoverageTracker {
     pub(super) async fn summary_exchange_loop(&self) {
         loop {
-            if let Some(deleted_to) = self.parts.hot.newly_deleted().await {
+            if let Some(deleted_to) = self.config.hot.newly_deleted().await {
                 self.ledger.set_deleted(deleted_to);
             }
-            for partner in self.parts.hot.partners() {
+            for partner in self.config.hot.partners() {
                 let (last, now) = (lock(&self.last_exchange).get(&partner).copied(), self.now());
-                if !self.parts.regions.is_up(&partner.0) {
+                if !self.config.regions.is_up(&partner.0) {
                     // Forget the last exchange, so that summaries are compared as soon as the link is back.
                     lock(&self.last_exchange).remove(&partner);
                 } else if last.is_none_or(|at| now - at >= EXCHANGE_INTERVAL) {
@@ -81,7 +81,7 @@ impl CoverageTracker {
             let wanted = async {
                 tokio::select! {
                     () = self.exchange_now.notified() => {}
-                    () = self.parts.hot.conflict_found() => {}
+                    () = self.config.hot.conflict_found() => {}
                 }
             };
             if timeout(EXCHANGE_RETRY, wanted).await.is_ok() {
@@ -91,15 +91,15 @@ impl CoverageTracker {
     }
 
     /// Exchanges summaries with another worker. Returns whether the exchange succeeded.
-    pub(super) async fn exchange(&self, (region, number): (RegionName, u64)) -> bool {
+    pub(super) async fn exchange(&self, (region, peer_id): (RegionName, u64)) -> bool {
         // Until the residency rules arrive from the cluster, a summary would wrongly list no sources.
-        if !self.parts.hot.knows_residencies() {
+        if !self.config.hot.knows_residencies() {
             return false;
         }
-        match self.call_peer(number, COVERAGE, encode(&self.summary_for(&region))).await {
+        match self.call_peer(peer_id, COVERAGE, encode(&self.summary_for(&region))).await {
             Ok(summary) => {
-                self.ledger.record_summary(&region, summary, self.parts.session.cluster_time());
-                lock(&self.last_exchange).insert((region, number), self.now());
+                self.ledger.record_summary(&region, summary, self.config.session.cluster_time());
+                lock(&self.last_exchange).insert((region, peer_id), self.now());
                 true
             }
             Err(why) => {
@@ -112,11 +112,11 @@ impl CoverageTracker {
     /// Calls the worker with this peer number, and decodes its response.
     pub(super) async fn call_peer<T: DeserializeOwned>(
         &self,
-        number: u64,
+        peer_id: u64,
         kind: u8,
         body: Bytes,
     ) -> Result<T, Box<dyn Error + Send + Sync>> {
-        Ok(decode(&self.parts.regions.peers.call(number, kind, body, RESPONSE_TIMEOUT).await?)?)
+        Ok(decode(&self.config.regions.peers.call(peer_id, kind, body, RESPONSE_TIMEOUT).await?)?)
     }
 
     /// Reads the next page of the event log, and returns the requested trades in that page, or `None` if the log
@@ -128,7 +128,7 @@ impl CoverageTracker {
         };
         let mut wanted: SourceIds = request.wanted.into_iter().filter_map(held).collect();
         let from = request.cursor.map(|(segment, offset)| LogOffset { segment, offset });
-        let (mut trades, next) = self.parts.hot.search_log(&wanted, from).await?;
+        let (mut trades, next) = self.config.hot.search_log(&wanted, from).await?;
         trades
             .retain(|trade| wanted.get_mut(&trade.source).is_some_and(|ids| ids.remove(trade.id)));
         wanted.retain(|_, ids| !ids.is_empty());
@@ -138,7 +138,7 @@ impl CoverageTracker {
     }
 
     fn summary_for(&self, region: &RegionName) -> CoverageSummary {
-        let hot = &self.parts.hot;
+        let hot = &self.config.hot;
         let (shared, kept): (Vec<&Source>, Vec<&Source>) =
             hot.sources().iter().partition(|source| hot.may_share(source, region));
         let resident =
@@ -146,7 +146,7 @@ impl CoverageTracker {
         let mut conflicts = self.ledger.conflicts();
         conflicts.retain(|conflict| hot.may_share(&conflict.kept.source, region));
         CoverageSummary {
-            worker: self.parts.worker.clone(),
+            worker: self.config.worker.clone(),
             sources: shared.into_iter().map(|source| self.ledger.summary_of(source)).collect(),
             conflicts,
             resident: kept.into_iter().filter_map(resident).collect(),
@@ -163,7 +163,7 @@ impl CallHandler for CoverageTracker {
         kind: u8,
         body: &Bytes,
     ) -> Result<Bytes, ServiceError> {
-        let (region, hot) = (&RegionName::from(from.id.region.as_str()), &self.parts.hot);
+        let (region, hot) = (&RegionName::from(from.id.region.as_str()), &self.config.hot);
         match kind {
             FACTS if !hot.knows_residencies() => {
                 Err("this worker does not know yet where its data may go".into())
@@ -177,7 +177,7 @@ impl CallHandler for CoverageTracker {
                 self.ledger.record_summary(
                     region,
                     decode(body)?,
-                    self.parts.session.cluster_time(),
+                    self.config.session.cluster_time(),
                 );
                 Ok(encode(&self.summary_for(region)))
             }

@@ -57,7 +57,7 @@ impl SourceFacts {
             }
             // If two starts are reported for the same series, the earlier one is correct.
             Fact::SeriesBegan(first)
-                if self.series.is_none_or(|known| rank(first) > rank(known)) =>
+                if self.series.is_none_or(|known| series_rank(first) > series_rank(known)) =>
             {
                 self.series = Some(first);
             }
@@ -93,7 +93,7 @@ impl SourceFacts {
     }
 }
 
-fn rank(first: TradeMark) -> impl Ord {
+fn series_rank(first: TradeMark) -> impl Ord {
     (series::offset(first.id), std::cmp::Reverse(first.id))
 }
 
@@ -109,21 +109,21 @@ impl CoverageTracker {
             if Instant::now() >= next_full {
                 (changes, next_full) = (BTreeMap::new(), Instant::now() + FULL_SYNC_INTERVAL);
             }
-            let partners = self.parts.hot.partners().into_iter();
+            let partners = self.config.hot.partners().into_iter();
             let reachable = partners.filter(|(region, _)| {
-                !*self.has_peer_facts.borrow() || self.parts.regions.is_up(region)
+                !*self.has_peer_facts.borrow() || self.config.regions.is_up(region)
             });
             let known = std::mem::take(&mut changes);
             let requests = reachable
-                .map(|(_, number)| self.request_facts(number, known.get(&number).copied()));
+                .map(|(_, peer_id)| self.request_facts(peer_id, known.get(&peer_id).copied()));
             let pages: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
             let has_response = !pages.is_empty();
-            for (number, FactsPage { change, facts }) in pages {
-                changes.insert(number, change);
+            for (peer_id, FactsPage { change, facts }) in pages {
+                changes.insert(peer_id, change);
                 for (source, fact) in facts {
-                    if self.parts.hot.record_fact(&source, fact) && matches!(fact, Fact::Latest(_))
+                    if self.config.hot.record_fact(&source, fact) && matches!(fact, Fact::Latest(_))
                     {
-                        self.parts.hot.send_fact_to_feed(source, fact).await;
+                        self.config.hot.send_fact_to_feed(source, fact).await;
                     }
                 }
             }
@@ -137,25 +137,25 @@ impl CoverageTracker {
         }
     }
 
-    async fn request_facts(&self, number: u64, after: Option<u64>) -> Option<(u64, FactsPage)> {
+    async fn request_facts(&self, peer_id: u64, after: Option<u64>) -> Option<(u64, FactsPage)> {
         let request = encode(&after.unwrap_or(0));
         let body =
-            self.parts.regions.peers.call(number, FACTS, request, POLL_INTERVAL).await.ok()?;
-        Some((number, decode(&body).ok()?))
+            self.config.regions.peers.call(peer_id, FACTS, request, POLL_INTERVAL).await.ok()?;
+        Some((peer_id, decode(&body).ok()?))
     }
 
     /// Sends skipped ids and new id series to the feeds, so that they stop waiting for those ids and follow the series.
     async fn send_numbering_to_feeds(&self) {
         let numbered = self.ledger.numbering_facts();
         let resume =
-            if numbered.is_empty() { BTreeMap::new() } else { self.parts.hot.resume_points() };
+            if numbered.is_empty() { BTreeMap::new() } else { self.config.hot.resume_points() };
         for (source, facts) in numbered {
             let resume = resume.get(&source);
             let gaps: IdSet = resume.iter().flat_map(|it| &it.missing).map(|it| it.ids).collect();
             let series = facts.series.filter(|first| resume.is_none_or(|it| it.last.id < first.id));
             let skipped = gaps.within(&facts.not_issued);
             for fact in skipped.ranges().map(Fact::NotIssued).chain(series.map(Fact::SeriesBegan)) {
-                self.parts.hot.send_fact_to_feed(source.clone(), fact).await;
+                self.config.hot.send_fact_to_feed(source.clone(), fact).await;
             }
         }
     }

@@ -61,7 +61,7 @@ struct RepairState {
 impl CoverageTracker {
     pub(super) async fn repair_loop(&self) {
         // Each scope has its own loop, so that one long backfill does not delay the others.
-        let tiers = self.parts.scopes.iter().map(|(id, scope)| self.tier_repair_loop(id, scope));
+        let tiers = self.config.scopes.iter().map(|(id, scope)| self.tier_repair_loop(id, scope));
         tokio::join!(self.log_repair_loop(), futures_util::future::join_all(tiers));
     }
 
@@ -70,7 +70,7 @@ impl CoverageTracker {
         loop {
             sleep(REPAIR_INTERVAL).await;
             if self.now() >= progress.next_pass {
-                let holes = holes(self.log_coverage());
+                let holes = holes_by_source(self.log_coverage());
                 self.repair_pass(&scope, holes, Destination::EventLog, &mut progress).await;
             }
         }
@@ -80,7 +80,7 @@ impl CoverageTracker {
         let mut progress = RepairState::default();
         loop {
             sleep(scope.grace.min(5 * REPAIR_INTERVAL)).await;
-            let Some(lease) = self.parts.session.holds(id) else { continue };
+            let Some(lease) = self.config.session.holds(id) else { continue };
             if progress.corrected.0 != lease.token {
                 let next_pass = self.now() + scope.grace.min(NEW_HOLDER_GRACE);
                 let corrected = (lease.token, Vec::new());
@@ -90,7 +90,7 @@ impl CoverageTracker {
                 continue;
             }
             let Ok(coverages) = self.tier_coverage(id, scope).await else { continue };
-            let mut holes = holes(coverages);
+            let mut holes = holes_by_source(coverages);
             // Skip ids that the event log also lacks: they reach the tier once the log is repaired.
             holes
                 .iter_mut()
@@ -110,14 +110,14 @@ impl CoverageTracker {
         mut to: Destination<'_>,
         progress: &mut RepairState,
     ) -> bool {
-        let before = count(&holes);
+        let before = count_ids(&holes);
         if before == 0 {
             (progress.fruitless_passes, progress.absent) = Default::default();
             return false;
         }
         let absent = self.fetch(&mut holes, &mut to).await.unwrap_or_default();
         self.record_unavailable(scope, absent, progress);
-        let (recovered, missing) = (before - count(&holes), count(&holes));
+        let (recovered, missing) = (before - count_ids(&holes), count_ids(&holes));
         if recovered > 0 {
             tracing::info!(%scope, recovered, missing, "holes refilled");
             progress.fruitless_passes = 0;
@@ -143,13 +143,13 @@ impl CoverageTracker {
                 self.ledger.mark_not_received(&not_found);
             }
         }
-        let mut have_all_responded = self.parts.hot.are_all_members_known();
-        for partner in self.parts.hot.partners() {
-            if count(wanted) == 0 {
+        let mut have_all_responded = self.config.hot.are_all_members_known();
+        for partner in self.config.hot.partners() {
+            if count_ids(wanted) == 0 {
                 break;
             }
             let has_responded =
-                self.parts.regions.is_up(&partner.0) && self.exchange(partner.clone()).await;
+                self.config.regions.is_up(&partner.0) && self.exchange(partner.clone()).await;
             let held = intersect_ids(wanted, |source| self.ledger.available_in(&partner.0, source));
             have_all_responded &=
                 has_responded && self.search(Some(&partner), held, wanted, to).await?.is_some();
@@ -172,10 +172,10 @@ impl CoverageTracker {
         to: &mut Destination<'_>,
     ) -> Result<Option<SourceIds>, Blocked> {
         let mut request = TradesRequest { wanted: held, cursor: None };
-        while count(&request.wanted) > 0 {
+        while count_ids(&request.wanted) > 0 {
             let (page, via) = match peer {
-                Some((region, number)) => {
-                    let page = self.call_peer::<TradesPage>(*number, TRADES, encode(&request));
+                Some((region, peer_id)) => {
+                    let page = self.call_peer::<TradesPage>(*peer_id, TRADES, encode(&request));
                     (page.await.ok(), Via::Region(region.clone()))
                 }
                 None => {
@@ -205,14 +205,14 @@ impl CoverageTracker {
         to: &mut Destination<'_>,
     ) -> Result<(IdSet, IdSet), Blocked> {
         // Exclude the gaps that the feed has detected, because the feed fetches those itself.
-        let mut open = wanted[source].without(&self.parts.hot.gaps_of_feed(source));
+        let mut open = wanted[source].without(&self.config.hot.gaps_of_feed(source));
         let (mut answered, mut skipped) = (IdSet::new(), IdSet::new());
-        let now_us = self.parts.session.cluster_time().0.saturating_mul(1000);
+        let now_us = self.config.session.cluster_time().0.saturating_mul(1000);
         for _ in 0..VENUE_PAGES_MAX {
             let Some(ids) = open.ranges().next() else { break };
             let times = self.ledger.times_around(source, ids);
             let times = *times.start()..=now_us.min(*times.end());
-            match self.parts.history.trades_by_id(source, ids, times).await {
+            match self.config.history.trades_by_id(source, ids, times).await {
                 Ok(listed) if listed.covered.is_empty() => {
                     // The venue's history does not include these ids yet, and never will if their series has ended.
                     if self.ledger.has_series_ended(source, ids.first) {
@@ -247,12 +247,12 @@ impl CoverageTracker {
         match to {
             _ if trades.is_empty() => {}
             Destination::Memory(all) => all.extend(trades),
-            Destination::Tier(scope) => send(scope, Refill::Missing(trades)).await?,
+            Destination::Tier(scope) => send_refill(scope, Refill::Missing(trades)).await?,
             Destination::EventLog => {
                 for trade in trades {
                     if !self.ledger.received(&trade.source).contains(trade.id) {
                         let event = FeedEvent::Trade(trade, via.clone());
-                        self.parts.events.send(event).await.map_err(|_| Blocked)?;
+                        self.config.events.send(event).await.map_err(|_| Blocked)?;
                     }
                 }
             }
@@ -284,7 +284,7 @@ impl CoverageTracker {
             let (trades, first, last) = (ids.count(), ids.first(), ids.last());
             tracing::error!(%scope, %source, trades, first, last, "trades are lost: no region and no venue has them");
             self.ledger.mark_lost(&source, &ids);
-            self.parts.hot.count_lost(source.venue, trades);
+            self.config.hot.count_lost(source.venue, trades);
             self.exchange_now.notify_one();
         }
     }
@@ -309,10 +309,10 @@ impl CoverageTracker {
             let (mut wanted, mut neighbours) =
                 (SourceIds::from([(source.clone(), needed)]), Vec::new());
             let fetched = self.fetch(&mut wanted, &mut Destination::Memory(&mut neighbours)).await;
-            if fetched.is_ok() && count(&wanted) == 0 {
+            if fetched.is_ok() && count_ids(&wanted) == 0 {
                 self.ledger.apply_corrections(&mut neighbours);
                 let refill = Refill::Corrected { conflict: Box::new(conflict.clone()), neighbours };
-                done.extend(send(scope, refill).await.ok().map(|()| conflict));
+                done.extend(send_refill(scope, refill).await.ok().map(|()| conflict));
             }
         }
     }
@@ -320,11 +320,11 @@ impl CoverageTracker {
 
 /// Sends a refill to the scope's writer. Times out because the writer accepts refills only between batches, and only
 /// while it is the holder.
-async fn send(scope: &CoveredScope, refill: Refill) -> Result<(), Blocked> {
+async fn send_refill(scope: &CoveredScope, refill: Refill) -> Result<(), Blocked> {
     timeout(scope.grace, scope.refills.send(refill)).await.ok().and_then(Result::ok).ok_or(Blocked)
 }
 
-fn holes(coverages: Vec<IdCoverage>) -> SourceIds {
+fn holes_by_source(coverages: Vec<IdCoverage>) -> SourceIds {
     let with_holes = coverages.into_iter().filter(|it| !it.holes.is_empty());
     with_holes.map(|it| (it.source, it.holes)).collect()
 }
@@ -333,6 +333,6 @@ fn intersect_ids(wanted: &SourceIds, held: impl Fn(&Source) -> IdSet) -> SourceI
     wanted.iter().map(|(source, ids)| (source.clone(), ids.within(&held(source)))).collect()
 }
 
-fn count(ids: &SourceIds) -> u64 {
+fn count_ids(ids: &SourceIds) -> u64 {
     ids.values().map(IdSet::count).sum()
 }

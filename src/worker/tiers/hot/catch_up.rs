@@ -96,7 +96,7 @@ impl HotTier {
         read: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
     ) -> Option<T> {
         let log = self.log.clone()?;
-        let found = run_blocking(&*self.parts.platform.spawn, move || read(&log)).await?;
+        let found = run_blocking(&*self.config.platform.spawn, move || read(&log)).await?;
         let warn = |error: &EventLogError| {
             let error = error as &dyn std::error::Error;
             tracing::warn!(error, "cannot read trades from the event log");

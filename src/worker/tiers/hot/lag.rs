@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The reported lag is the maximum over this window.
 const LAG_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum id ranges tracked at once. The lag of further ranges is not measured.
-const WAITING_MAX: usize = 10_000;
+const AWAITED_RANGES_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub struct LagTracker {
@@ -38,7 +38,7 @@ impl LagTracker {
         now: BootTime,
     ) {
         for missing in recent.missing(source, ids) {
-            if self.waiting.len() < WAITING_MAX {
+            if self.waiting.len() < AWAITED_RANGES_MAX {
                 self.waiting.push_back((now, source.clone(), missing));
             }
         }

@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 impl HotTier {
     /// Returns whether a scope ingests a source.
     pub fn is_part_of(&self, source: &Source, scope: &ScopeId) -> bool {
-        self.parts.scopes.get(scope).is_some_and(|sources| sources.contains(source))
+        self.config.scopes.get(scope).is_some_and(|sources| sources.contains(source))
     }
 
     /// Checks that residency allows a source's trades in region `to`. One scope that has the source and allows it is
     /// enough.
     pub fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied> {
         let mut result = Ok(());
-        for scope in self.parts.scopes.keys().filter(|scope| self.is_part_of(source, scope)) {
-            match self.parts.access.check_residency(scope, to) {
+        for scope in self.config.scopes.keys().filter(|scope| self.is_part_of(source, scope)) {
+            match self.config.access.check_residency(scope, to) {
                 Ok(()) => return Ok(()),
                 // Keep the "no directive yet" error: that scope may still allow the source.
                 Err(_) if matches!(result, Err(Denied::NoDirective { .. })) => {}
@@ -37,34 +37,34 @@ impl HotTier {
     /// count.
     pub(crate) fn partners(&self) -> BTreeSet<(RegionName, u64)> {
         let follows =
-            |scope: &ScopeId| self.parts.scopes.get(scope).is_some_and(|it| !it.is_empty());
-        let mut partners = self.parts.regions.workers(follows);
-        partners.retain(|(region, _)| *region != self.parts.region);
+            |scope: &ScopeId| self.config.scopes.get(scope).is_some_and(|it| !it.is_empty());
+        let mut partners = self.config.regions.workers(follows);
+        partners.retain(|(region, _)| *region != self.config.region);
         partners
     }
 
     /// Returns the region that a source must stay in, if every scope that has it is resident.
     pub fn home_of(&self, source: &Source) -> Option<RegionName> {
-        let scopes = self.parts.scopes.keys().filter(|scope| self.is_part_of(source, scope));
-        let homes: Option<Vec<_>> = scopes.map(|it| self.parts.access.residency(it)).collect();
+        let scopes = self.config.scopes.keys().filter(|scope| self.is_part_of(source, scope));
+        let homes: Option<Vec<_>> = scopes.map(|it| self.config.access.residency(it)).collect();
         homes?.pop()
     }
 
     /// Returns whether the cluster has sent a directive, and thus the residency, for any scope with sources.
     pub(crate) fn knows_residencies(&self) -> bool {
-        self.data_scopes().any(|scope| self.parts.session.directive(scope).is_some())
+        self.data_scopes().any(|scope| self.config.session.directive(scope).is_some())
     }
 
     /// Returns whether a worker is known in every other member region of this worker's scopes.
     pub(crate) fn are_all_members_known(&self) -> bool {
         let known: BTreeSet<RegionName> =
             self.partners().into_iter().map(|(region, _)| region).collect();
-        let directives = self.data_scopes().filter_map(|scope| self.parts.session.directive(scope));
+        let directives = self.data_scopes().filter_map(|scope| self.config.session.directive(scope));
         let mut members = directives.flat_map(|directive| directive.members);
-        self.knows_residencies() && members.all(|it| it == self.parts.region || known.contains(&it))
+        self.knows_residencies() && members.all(|it| it == self.config.region || known.contains(&it))
     }
 
     fn data_scopes(&self) -> impl Iterator<Item = &ScopeId> {
-        self.parts.scopes.iter().filter(|(_, sources)| !sources.is_empty()).map(|(scope, _)| scope)
+        self.config.scopes.iter().filter(|(_, sources)| !sources.is_empty()).map(|(scope, _)| scope)
     }
 }

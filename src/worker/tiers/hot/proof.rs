@@ -14,26 +14,26 @@ use std::collections::BTreeMap;
 impl HotTier {
     /// Returns how far the event log holds every trade of a source.
     pub fn proof(&self, source: &Source) -> SourceProof {
-        let (received, now) = (self.ledger.received(source), self.parts.session.reader_time());
+        let (received, now) = (self.ledger.received(source), self.config.session.reader_time());
         self.ledger.evidence(source).extend(SourceProof::default(), &received, None, now)
     }
 
     /// Returns the age at which the event log's proof of one of a venue's pairs is overdue.
     pub fn overdue_after(&self, venue: VenueId) -> Millis {
-        let feed = self.parts.feeds.get(&venue);
+        let feed = self.config.feeds.get(&venue);
         quality::overdue_after(feed.map_or(0, |feed| feed.report.borrow().symbols.len()))
     }
 
     /// Returns whether a source in the event log should have been proven beyond `proven_to` by now.
     pub fn is_overdue(&self, source: &Source, proven_to: WallTime) -> bool {
-        self.parts.session.reader_time().since(proven_to) > self.overdue_after(source.venue)
+        self.config.session.reader_time().since(proven_to) > self.overdue_after(source.venue)
     }
 
     /// Records a plausible venue fact, received by this or another region. Returns whether the fact was new.
     pub(crate) fn record_fact(&self, source: &Source, fact: Fact) -> bool {
         let is_plausible = match fact {
             Fact::Latest(latest) => {
-                quality::is_plausible(latest.to_us, self.parts.session.cluster_time())
+                quality::is_plausible(latest.to_us, self.config.session.cluster_time())
             }
             Fact::NotIssued(_) | Fact::SeriesBegan(_) => true,
         };

@@ -59,7 +59,7 @@ pub type PeerQuotes = BTreeMap<Source, (BootTime, RegionName, Quote)>;
 impl HotTier {
     /// Returns a source's current quote and its origin.
     pub fn quote(&self, source: &Source) -> Option<(Quote, Via)> {
-        let own = self.feed_report(source).and_then(|report| quoted(&report, source));
+        let own = self.feed_report(source).and_then(|report| verified_quote(&report, source));
         let own = own.map(|quote| (quote, Via::Feed));
         let served_by = self.serving_region();
         let reported = lock(&self.peer_quotes);
@@ -83,7 +83,7 @@ impl HotTier {
             let (stale, via) = (reason.or(Some(StaleReason::Unverified)), Via::Feed);
             return Some(SourcedQuote { quote, via, stale, is_idle: true, unverified_for, delay });
         };
-        let now_us = self.parts.platform.clock.wall().0.saturating_mul(1_000);
+        let now_us = self.config.platform.clock.wall().0.saturating_mul(1_000);
         let age =
             micros((now_us.cast_signed() - quote.at_us.cast_signed()).saturating_sub(error_us));
         let off = Duration::from_micros(error_us.unsigned_abs());
@@ -109,9 +109,9 @@ impl HotTier {
 
     /// Returns the local quotes of a venue that residency allows in `region`.
     pub(super) fn quotes_for(&self, venue: VenueId, region: &RegionName) -> Vec<(Source, Quote)> {
-        let Some(feed) = self.parts.feeds.get(&venue) else { return Vec::new() };
+        let Some(feed) = self.config.feeds.get(&venue) else { return Vec::new() };
         let (report, sources) = (feed.report.borrow().clone(), self.sources_for(venue, region));
-        sources.filter_map(|source| Some((source.clone(), quoted(&report, source)?))).collect()
+        sources.filter_map(|source| Some((source.clone(), verified_quote(&report, source)?))).collect()
     }
 
     pub(super) fn record_peer_quotes(&self, region: &RegionName, quotes: Vec<(Source, Quote)>) {
@@ -124,7 +124,7 @@ impl HotTier {
 
     /// Subscribes to new trades, and to changes of a venue's quotes.
     pub fn changes(&self, venue: VenueId) -> HotChanges {
-        let report = self.parts.feeds.get(&venue).map(|feed| feed.report.clone());
+        let report = self.config.feeds.get(&venue).map(|feed| feed.report.clone());
         HotChanges { trades: self.end.subscribe(), report }
     }
 }
@@ -134,7 +134,7 @@ fn micros(span: i64) -> Duration {
     Duration::from_micros(span.max(0).cast_unsigned())
 }
 
-fn quoted(report: &FeedReport, source: &Source) -> Option<Quote> {
+fn verified_quote(report: &FeedReport, source: &Source) -> Option<Quote> {
     report.symbols.get(&source.symbol)?.quote
 }
 

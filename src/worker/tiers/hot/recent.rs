@@ -11,7 +11,7 @@ use super::StreamView;
 
 /// Capacity across all sources: about 30 MB, or half an hour of busy markets. Older trades are in the event log and in
 /// the venue's history.
-const TRADES_MAX: usize = 200_000;
+const BUFFERED_TRADES_MAX: usize = 200_000;
 
 /// A trade with its origin and arrival time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,11 +26,11 @@ pub struct RecentTrades {
     /// Offset of the oldest trade in the buffer.
     first: u64,
     trades: VecDeque<ReceivedTrade>,
-    streams: BTreeMap<Source, Stream>,
+    streams: BTreeMap<Source, SourceIndex>,
 }
 
 #[derive(Default)]
-struct Stream {
+struct SourceIndex {
     ids: IdSet,
     /// The received ids that are no longer in memory.
     evicted: IdSet,
@@ -45,7 +45,7 @@ impl RecentTrades {
         let stream = |(source, resume): (Source, ResumePoint)| {
             let mut ids = IdSet::span(0, resume.last.id);
             resume.missing.iter().for_each(|missing| ids.remove_range(missing.ids));
-            (source, Stream { evicted: ids.clone(), ids, ..Stream::default() })
+            (source, SourceIndex { evicted: ids.clone(), ids, ..SourceIndex::default() })
         };
         Self { streams: resume.into_iter().map(stream).collect(), ..Self::default() }
     }
@@ -83,7 +83,7 @@ impl RecentTrades {
             stream.offsets.insert(received.trade.id, offset);
         }
         self.trades.push_back(received);
-        if self.trades.len() > TRADES_MAX
+        if self.trades.len() > BUFFERED_TRADES_MAX
             && let Some(old) = self.trades.pop_front()
         {
             self.first += 1;
@@ -164,7 +164,7 @@ impl RecentTrades {
 
     /// Returns a view of a source's buffered trades. The caller adds the missing ids from the ledger.
     pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
-        let never_traded = Stream::default();
+        let never_traded = SourceIndex::default();
         let stream = self.streams.get(source).unwrap_or(&never_traded);
         let get = |offset: &u64| self.get(*offset).cloned();
         let trades = match after.and_then(|after| after.checked_add(1)) {

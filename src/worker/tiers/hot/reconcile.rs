@@ -92,17 +92,17 @@ impl HotTier {
         if self.begin_run() {
             let (hot, others) = (Arc::clone(self), self.partners());
             let run = async move { hot.compare_with_all(others).await };
-            drop(self.parts.platform.spawn.spawn("compare", Box::pin(run)));
+            drop(self.config.platform.spawn.spawn("compare", Box::pin(run)));
         }
     }
 
     /// Periodically compares with each region whose last comparison is older than the interval.
     pub(super) async fn run_anti_entropy(self: Arc<Self>, stop: CancellationToken) {
-        let (began, every) = (self.now(), self.parts.compare_every);
+        let (began, every) = (self.now(), self.config.compare_every);
         let poll_interval = POLL_INTERVAL.max(every / 1_000);
         while stop.run_until_cancelled(tokio::time::sleep(poll_interval)).await.is_some() {
             let mut due = self.partners();
-            let before = due.iter().filter(|(region, _)| *region < self.parts.region).count();
+            let before = due.iter().filter(|(region, _)| *region < self.config.region).count();
             let wait = every + every / STAGGER_DIVISOR * u32::try_from(before).unwrap_or_default();
             due.retain(|(region, _)| {
                 let last =
@@ -129,7 +129,7 @@ impl HotTier {
         let mut run = lock(&self.comparisons.last);
         let begins = !run.is_running();
         if begins {
-            let began = Some(self.parts.platform.clock.wall());
+            let began = Some(self.config.platform.clock.wall());
             *run = ComparisonRun { began, ..ComparisonRun::default() };
         }
         begins
@@ -138,34 +138,34 @@ impl HotTier {
     /// Compares with each worker in turn. If one supplies trades, the earlier ones are compared again to pass them on.
     async fn compare_with_all(&self, others: BTreeSet<(RegionName, u64)>) {
         let mut repeat_count = 0;
-        for (at, (region, number)) in others.iter().enumerate() {
-            if self.compare(region, *number).await > 0 {
+        for (at, (region, peer_id)) in others.iter().enumerate() {
+            if self.compare(region, *peer_id).await > 0 {
                 repeat_count = at;
             }
         }
-        for (region, number) in others.into_iter().take(repeat_count) {
-            self.compare(&region, number).await;
+        for (region, peer_id) in others.into_iter().take(repeat_count) {
+            self.compare(&region, peer_id).await;
         }
         let summary = {
             let mut run = lock(&self.comparisons.last);
-            run.ended = Some(self.parts.platform.clock.wall());
+            run.ended = Some(self.config.platform.clock.wall());
             run.summary()
         };
         if let Some(summary) = summary {
             tracing::info!("{summary}");
             // The receiver is gone if results are not reported.
-            let _ = self.parts.compared.send(summary);
+            let _ = self.config.compared.send(summary);
         }
     }
 
     /// Compares with one worker, and returns the number of trades received.
-    async fn compare(&self, region: &RegionName, number: u64) -> u64 {
+    async fn compare(&self, region: &RegionName, peer_id: u64) -> u64 {
         let progress = watch::Sender::new(CompareProgress::default());
         let comparison =
             Comparison { region: region.clone(), progress: progress.subscribe(), failed: None };
         lock(&self.comparisons.last).comparisons.push(comparison);
         let compared = async {
-            let stream = self.parts.regions.peers.stream(number, super::message::COMPARE).await;
+            let stream = self.config.regions.peers.stream(peer_id, super::message::COMPARE).await;
             let duplex = stream.map_err(|_| CompareError::Unreachable)?;
             CompareSession::new(self, region, duplex, &progress).run(true).await
         };

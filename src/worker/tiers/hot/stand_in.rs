@@ -71,7 +71,7 @@ impl StandIn {
         let settings = VenueSettings { symbols, clients: own.clients.max(1) * 2, ..own.clone() };
         match self.venues.open(&settings, &resume, self.events.clone()) {
             Ok(opened) => {
-                drop(self.hot.parts.platform.spawn.spawn("venue", (opened.run)(stop.clone())));
+                drop(self.hot.config.platform.spawn.spawn("venue", (opened.run)(stop.clone())));
                 Some((own.venue, opened.feed))
             }
             Err(why) => {
@@ -97,23 +97,23 @@ impl HotTier {
     pub(super) fn feed_report(&self, source: &Source) -> Option<Arc<FeedReport>> {
         let stand_in = lock(&self.stand_in);
         let feeds =
-            if stand_in.sources.contains(source) { &stand_in.feeds } else { &self.parts.feeds };
+            if stand_in.sources.contains(source) { &stand_in.feeds } else { &self.config.feeds };
         feeds.get(&source.venue).map(|feed| feed.report.borrow().clone())
     }
 
     /// Returns the sources of the regions whose hot scope is held here, except those that a reachable region follows.
     fn uncovered_sources(&self) -> BTreeSet<Source> {
-        let held = self.parts.scopes.keys().filter(|scope| {
+        let held = self.config.scopes.keys().filter(|scope| {
             scope.tier == Tier::Hot
                 && **scope != self.scope()
-                && self.parts.session.holds(scope).is_some()
+                && self.config.session.holds(scope).is_some()
         });
         let replaced: Vec<RegionName> = held.map(|scope| scope.group.as_str().into()).collect();
         let mut sources: BTreeSet<Source> =
             replaced.iter().flat_map(|it| self.ledger.followed_in(it)).collect();
         sources.retain(|source| !self.sources.contains(source));
         for (region, _) in self.partners() {
-            let is_up = || self.parts.regions.is_up(&region);
+            let is_up = || self.config.regions.is_up(&region);
             if !sources.is_empty() && !replaced.contains(&region) && is_up() {
                 sources = &sources - &self.ledger.followed_in(&region);
             }

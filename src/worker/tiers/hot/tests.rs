@@ -88,11 +88,11 @@ fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>, log: Option<&
     let feed = watch::Sender::new(Arc::new(FeedReport::default()));
     let (updates, mut updates_rx) = mpsc::channel::<RegionUpdate>(8);
     let own = Feed { report: feed.subscribe(), updates };
-    let parts = hot_config(clock, region, home, BTreeMap::from([(VenueId::Kraken, own)]));
-    let session = parts.session.clone();
+    let config = hot_config(clock, region, home, BTreeMap::from([(VenueId::Kraken, own)]));
+    let session = config.session.clone();
     let hot = match log {
-        Some(log) => HotTier::open(parts, log).unwrap(),
-        None => HotTier::empty(parts),
+        Some(log) => HotTier::open(config, log).unwrap(),
+        None => HotTier::empty(config),
     };
     let (pushed_ids, complete_us) =
         (Arc::<Mutex<Vec<u64>>>::default(), Arc::<Mutex<u64>>::default());
@@ -143,7 +143,7 @@ impl Site {
 fn join(a: &Site, b: &Site) {
     let (one, other) = Duplex::pair(64);
     for (here, there, end) in [(a, b, one), (b, a, other)] {
-        let (hot, region) = (here.hot.clone(), there.hot.parts.region.clone());
+        let (hot, region) = (here.hot.clone(), there.hot.config.region.clone());
         tokio::spawn(async move { link::run(&hot, VenueId::Kraken, &region, end).await });
     }
 }
@@ -155,7 +155,7 @@ async fn three_regions(home: Option<&str>) -> [Site; 3] {
     for (at, site) in sites.iter().enumerate() {
         site.set_feed_live(true);
         for (other, region) in REGIONS.iter().enumerate().filter(|(other, _)| *other != at) {
-            let regions = &site.hot.parts.regions;
+            let regions = &site.hot.config.regions;
             let number = regions.register(&scope(), &peer(region));
             // The round-trip time grows with the distance between two regions in the list.
             let round_trip = Duration::from_millis(70 * at.abs_diff(other) as u64);
@@ -188,7 +188,7 @@ async fn regions_that_lost_different_trades_end_with_all_of_them() {
     let mut pushed_ids = 0;
     for site in &sites {
         let view = site.view();
-        assert_eq!((view.trades.len(), view.missing), (2000, vec![]), "{}", site.hot.parts.region);
+        assert_eq!((view.trades.len(), view.missing), (2000, vec![]), "{}", site.hot.config.region);
         pushed_ids += site.pushed_ids.lock().unwrap().len();
     }
     assert_eq!(pushed_ids, lost, "only missing trades are pushed");
@@ -324,7 +324,7 @@ async fn resident_trades_are_not_replicated() {
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
     for site in [&east, &west] {
-        assert!(site.view().last.is_none(), "{}", site.hot.parts.region);
+        assert!(site.view().last.is_none(), "{}", site.hot.config.region);
         assert!(site.pushed_ids.lock().unwrap().is_empty());
     }
     assert!(eu.hot.check_residency(&source(), "eu-west-1").is_ok());

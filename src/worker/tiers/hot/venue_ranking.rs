@@ -33,7 +33,7 @@ impl HotTier {
         all.sort_by_cached_key(|(quote, source)| {
             let unverified = quote.as_ref().map_or(Duration::MAX, |quote| quote.unverified_for);
             let delay = quote.as_ref().and_then(|quote| quote.delay).unwrap_or_default();
-            let symbol = self.parts.symbol_map.configured(source);
+            let symbol = self.config.symbol_map.configured(source);
             let was_preferred = preferred.get(symbol) == Some(&source.venue);
             let delay = if was_preferred { delay.saturating_sub(DELAY_STEP / 2) } else { delay };
             (
@@ -47,7 +47,7 @@ impl HotTier {
                 VENUE_PRIORITY.iter().position(|venue| *venue == source.venue),
             )
         });
-        let map = &self.parts.symbol_map;
+        let map = &self.config.symbol_map;
         for of_symbol in all.chunk_by(|(_, a), (_, b)| map.configured(a) == map.configured(b)) {
             // A single source was requested by name, which says nothing about the preferred venue.
             if let [(_, first), _, ..] = of_symbol {
@@ -60,11 +60,11 @@ impl HotTier {
     /// Returns how far this host's clock is ahead of the cluster's time. If it differs from every one of several venues
     /// by more than [`UNCERTAIN_US`], returns the smallest difference instead. One venue alone may be slow or wrong.
     pub fn clock_error_us(&self) -> i64 {
-        let feeds = self.parts.feeds.values();
+        let feeds = self.config.feeds.values();
         let venues: Vec<i64> = feeds.filter_map(|feed| feed.report.borrow().delay_us).collect();
         match venues.iter().min_by_key(|off| off.unsigned_abs()) {
             Some(least) if venues.len() > 1 && least.unsigned_abs() > UNCERTAIN_US => *least,
-            _ => self.parts.session.clock_offset().ms.saturating_mul(1_000),
+            _ => self.config.session.clock_offset().ms.saturating_mul(1_000),
         }
     }
 }

@@ -172,11 +172,11 @@ impl Aggregator {
             for (candle, ids) in candles {
                 let in_memory = known.is_some_and(|s| s.buckets.contains_key(&candle.open_us));
                 if in_memory || !opens.insert(candle.open_us) {
-                    return Err(SeedError::Known { name: name_of(candle) });
+                    return Err(SeedError::Known { name: describe_candle(candle) });
                 }
                 for range in ids.ranges() {
                     if held.missing_in(range) != [range] {
-                        return Err(SeedError::Overlap { name: name_of(candle) });
+                        return Err(SeedError::Overlap { name: describe_candle(candle) });
                     }
                     held.insert_range(range);
                 }
@@ -445,7 +445,7 @@ impl Candle {
     /// Checks that the candle's prices, volumes and ids are consistent.
     pub fn check_structure(&self) -> Result<(), SeedError> {
         if self.volume < 0 || self.quote_volume < 0 {
-            return Err(SeedError::Malformed { name: name_of(self), what: "a negative volume" });
+            return Err(SeedError::Malformed { name: describe_candle(self), what: "a negative volume" });
         }
         self.checked_ids(self.interval_us).map(drop)
     }
@@ -482,7 +482,7 @@ impl Candle {
 
     /// Returns the candle's trade ids, after checking that it is a consistent candle of `interval_us`.
     fn checked_ids(&self, interval_us: u64) -> Result<IdSet, SeedError> {
-        let malformed = |what| Err(SeedError::Malformed { name: name_of(self), what });
+        let malformed = |what| Err(SeedError::Malformed { name: describe_candle(self), what });
         let (id_span, is_aligned) = (self.id_span(), self.open_us.is_multiple_of(interval_us));
         if interval_us == 0 || self.interval_us != interval_us || !is_aligned {
             return malformed("another interval");
@@ -503,7 +503,7 @@ impl Candle {
         }
         if ids.count() != self.trades {
             let (trades, ids) = (self.trades, ids.count());
-            return Err(SeedError::Count { name: name_of(self), trades, ids });
+            return Err(SeedError::Count { name: describe_candle(self), trades, ids });
         }
         Ok(ids)
     }
@@ -520,7 +520,7 @@ impl Candle {
         // A venue may increase a pair's precision in the middle of a minute.
         let price_scale = self.price_scale.max(trade.price_scale);
         let mut next = self.at_scales(price_scale, self.qty_scale.max(trade.qty_scale))?;
-        let price = narrow(rescale(trade.price.into(), trade.price_scale, next.price_scale)?)?;
+        let price = to_i64(rescale(trade.price.into(), trade.price_scale, next.price_scale)?)?;
         let qty = rescale(trade.qty.into(), trade.qty_scale, next.qty_scale)?;
         next.high = next.high.max(price);
         next.low = next.low.min(price);
@@ -543,7 +543,7 @@ impl Candle {
             return Some(next);
         }
         for price in [&mut next.open, &mut next.high, &mut next.low, &mut next.close] {
-            *price = narrow(rescale((*price).into(), self.price_scale, price_scale)?)?;
+            *price = to_i64(rescale((*price).into(), self.price_scale, price_scale)?)?;
         }
         next.volume = rescale(self.volume, self.qty_scale, qty_scale)?;
         next.quote_volume =
@@ -553,7 +553,7 @@ impl Candle {
     }
 }
 
-fn narrow(number: i128) -> Option<i64> {
+fn to_i64(number: i128) -> Option<i64> {
     i64::try_from(number).ok()
 }
 
@@ -561,7 +561,7 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn name_of(candle: &Candle) -> String {
+fn describe_candle(candle: &Candle) -> String {
     format!("{} at {} us", candle.source, candle.open_us)
 }
 

@@ -285,8 +285,8 @@ impl TierWriter for Feeder {
         Ok(PendingWrite { proofs, ..self.pending_rows(before).unwrap_or_default() })
     }
 
-    async fn run_isolated(&mut self, parts: &ScopeContext, stop: &CancellationToken) {
-        isolated_writer::run(parts, self, stop).await;
+    async fn run_isolated(&mut self, context: &ScopeContext, stop: &CancellationToken) {
+        isolated_writer::run(context, self, stop).await;
     }
 
     fn reader(&mut self) -> Option<&mut dyn EventReader> {
@@ -357,13 +357,13 @@ impl EventReader for Feeder {
 impl ForkMerger<CandleMergeInput> for Feeder {
     fn gather(
         &self,
-        parts: &ScopeContext,
+        context: &ScopeContext,
         others: Vec<RegionName>,
         reviewed_digest: Hash,
     ) -> BoxFuture<'static, Result<CandleMergeInput, TierError>> {
-        let (sink, regions) = (parts.sink.clone(), Arc::clone(&parts.regions));
+        let (sink, regions) = (context.sink.clone(), Arc::clone(&context.regions));
         let (stored, history) = (self.stored.clone(), Arc::clone(&self.history));
-        let clock = Arc::clone(&parts.platform.clock);
+        let clock = Arc::clone(&context.platform.clock);
         Box::pin(async move {
             let gathered = forks::gather(&sink, &regions, &others).await;
             reconcile::prepare(gathered, &stored, reviewed_digest, &*history, clock.wall()).await

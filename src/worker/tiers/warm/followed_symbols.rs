@@ -25,7 +25,7 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often the list of symbols is reread from the store.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum uncovered symbols named in a report. The rest are only counted.
-const NAMED_MAX: usize = 8;
+const LISTED_SYMBOLS_MAX: usize = 8;
 
 /// Tracks which of one scope's symbols this worker receives.
 pub struct FollowedSymbols {
@@ -80,8 +80,8 @@ impl FollowedSymbols {
     /// Returns the check results for a report: one entry per uncovered symbol.
     pub fn checks(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> BTreeMap<String, Verdict> {
         let missing = self.missing(feeds, now);
-        let more = missing.len().saturating_sub(NAMED_MAX);
-        let named = missing.iter().take(NAMED_MAX).map(|source| match source.venue {
+        let more = missing.len().saturating_sub(LISTED_SYMBOLS_MAX);
+        let named = missing.iter().take(LISTED_SYMBOLS_MAX).map(|source| match source.venue {
             VenueId::Kraken => source.symbol.to_string(),
             _ => source.to_string(),
         });
@@ -215,7 +215,7 @@ mod tests {
         let followed =
             FollowedSymbols::new(all.iter().map(|name| source(name)).collect(), Arc::default());
         let reported = uncovered(&followed, &[], BootTime(1));
-        assert_eq!(reported.len(), NAMED_MAX + 1);
+        assert_eq!(reported.len(), LISTED_SYMBOLS_MAX + 1);
         assert_eq!(reported[0], "covers 22 more");
     }
 }

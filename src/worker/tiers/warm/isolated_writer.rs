@@ -79,15 +79,15 @@ impl IsolatedRows {
 }
 
 /// Writes in isolation until the cluster responds or the worker stops.
-pub async fn run(parts: &ScopeContext, feeder: &mut Feeder, stop: &CancellationToken) {
-    let scope = parts.sink.scope();
-    let (served, opened_at) = (feeder.stored().clone(), parts.platform.clock.wall());
-    let mut writer = Writer { parts, served: served.clone(), pending: Minutes::new(), opened_at };
-    let responded = timeout(CLUSTER_RESPONSE_TIMEOUT, parts.session.heard());
+pub async fn run(context: &ScopeContext, feeder: &mut Feeder, stop: &CancellationToken) {
+    let scope = context.sink.scope();
+    let (served, opened_at) = (feeder.stored().clone(), context.platform.clock.wall());
+    let mut writer = IsolatedWriter { context, served: served.clone(), pending: Minutes::new(), opened_at };
+    let responded = timeout(CLUSTER_RESPONSE_TIMEOUT, context.session.heard());
     match stop.run_until_cancelled(responded).await {
         None => return,
         // If an earlier process left a fork open, continue: the fork needs the served candles and a final record.
-        Some(Ok(())) if !parts.sink.is_isolated().await => return,
+        Some(Ok(())) if !context.sink.is_isolated().await => return,
         Some(_) => {}
     }
     tracing::warn!(%scope, "cluster unreachable; writing in isolation for this region's readers only");
@@ -100,8 +100,8 @@ pub async fn run(parts: &ScopeContext, feeder: &mut Feeder, stop: &CancellationT
     }
 }
 
-struct Writer<'a> {
-    parts: &'a ScopeContext,
+struct IsolatedWriter<'a> {
+    context: &'a ScopeContext,
     /// The store through which this region's readers get the isolated candles.
     served: CandleStoreHandle,
     /// The candles changed since the fork's last record.
@@ -109,13 +109,13 @@ struct Writer<'a> {
     opened_at: WallTime,
 }
 
-impl Writer<'_> {
+impl IsolatedWriter<'_> {
     async fn run(
         &mut self,
         feeder: &mut Feeder,
         stop: &CancellationToken,
     ) -> Result<(), TierError> {
-        let sink = &self.parts.sink;
+        let sink = &self.context.sink;
         sink.seal(sink.view().highest_token).await?;
         if !sink.is_isolated().await {
             self.flush(BatchKind::EpochStart).await;
@@ -129,7 +129,7 @@ impl Writer<'_> {
             let Drained { rows, watermark, .. } = feeder.drain_candles(before.unwrap_or_default());
             self.served.isolated().publish(&rows, proofs, watermark);
             self.pending.extend(rows.into_iter().map(|row| (row.key(), row)));
-            let next = timeout(self.parts.seal_every, self.parts.session.heard());
+            let next = timeout(self.context.seal_every, self.context.session.heard());
             let (kind, is_done) = match stop.run_until_cancelled(next).await {
                 None => (BatchKind::Data, true), // Leave the fork open; the next process continues it.
                 Some(Ok(())) => (BatchKind::Barrier, true),
@@ -151,7 +151,7 @@ impl Writer<'_> {
             return;
         }
         let rows: Vec<Candle> = pending.values().take(ROWS_MAX).cloned().collect();
-        let (opened_at, sealed_at) = (self.opened_at, self.parts.platform.clock.wall());
+        let (opened_at, sealed_at) = (self.opened_at, self.context.platform.clock.wall());
         let freshness = self.served.isolated().freshness();
         let watermark = freshness.map(|(_, watermark)| watermark).unwrap_or_default();
         let make = move |prev| {
@@ -161,10 +161,10 @@ impl Writer<'_> {
                 BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
             CandleBatch { header, proofs: Vec::new(), rows }
         };
-        let written = match self.parts.sink.write_isolated(make).await {
+        let written = match self.context.sink.write_isolated(make).await {
             Ok(()) => ROWS_MAX,
             Err(error) => {
-                let scope = self.parts.sink.scope();
+                let scope = self.context.sink.scope();
                 tracing::warn!(%scope, %error, "isolated writes are not on disk yet");
                 0
             }

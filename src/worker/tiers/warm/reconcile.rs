@@ -42,13 +42,13 @@ pub fn rows(records: &[(RegionName, Bytes)]) -> Vec<Candle> {
 }
 
 /// A candle's source and open time.
-type Key = (Source, u64);
+type CandleKey = (Source, u64);
 
 /// The input of a merge: the reviewed forks' rows, and candles from the venue's history for conflicting minutes.
 #[derive(Clone, Debug, Default)]
 pub struct CandleMergeInput {
     rows: Vec<Candle>,
-    from_venue: BTreeMap<Key, Candle>,
+    from_venue: BTreeMap<CandleKey, Candle>,
 }
 
 /// Fetches all input of a merge in advance, so that the writer never waits for the network. If forks conflict in the
@@ -108,9 +108,9 @@ pub struct MinuteMerge {
 pub async fn compare(
     stored: &CandleStoreHandle,
     prepared: &CandleMergeInput,
-    now: impl Fn(&Key) -> Option<Candle>,
+    now: impl Fn(&CandleKey) -> Option<Candle>,
 ) -> Result<Vec<MinuteMerge>, StoreError> {
-    let mut minutes: BTreeMap<Key, Vec<Candle>> = BTreeMap::new();
+    let mut minutes: BTreeMap<CandleKey, Vec<Candle>> = BTreeMap::new();
     for row in &prepared.rows {
         minutes.entry(row.key()).or_default().push(row.clone());
     }

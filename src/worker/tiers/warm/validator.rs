@@ -37,14 +37,14 @@ const RECHECKED_MAX: usize = 4;
 pub struct CandleValidator {
     platform: Platform,
     candles: CandleStoreHandle,
-    others: PeerRegions,
+    peers: PeerRegions,
     hot: Arc<HotTier>,
     followed: Arc<FollowedSymbols>,
     results: Arc<CheckResults>,
     /// The buckets with unrepaired findings, by start time.
     unresolved: Mutex<BTreeMap<u64, BucketResult>>,
     /// Counts validations, so that each one samples different candles.
-    turn: AtomicUsize,
+    validation_count: AtomicUsize,
     suspects: Mutex<samples::Suspects>,
 }
 
@@ -54,17 +54,17 @@ impl CandleValidator {
         candles: CandleStoreHandle,
         followed: Arc<FollowedSymbols>,
     ) -> Self {
-        let (platform, others) = (context.platform.clone(), context.peer_replicas());
+        let (platform, peers) = (context.platform.clone(), context.peer_replicas());
         let (hot, results) = (Arc::clone(context.hot), Arc::clone(&context.results));
-        let (unresolved, turn, suspects) = Default::default();
-        Self { platform, candles, others, hot, followed, results, unresolved, turn, suspects }
+        let (unresolved, validation_count, suspects) = Default::default();
+        Self { platform, candles, peers, hot, followed, results, unresolved, validation_count, suspects }
     }
 
     async fn validate_recent(&self) -> Result<bool, StoreError> {
         let (span, schema) =
             self.candles.query(|store| Ok((store.time_span()?, store.schema_fault()?))).await?;
         let newest =
-            bucket(span.map_or(self.others.session.cluster_time().0 * 1000, |(_, newest)| newest));
+            bucket(span.map_or(self.peers.session.cluster_time().0 * 1000, |(_, newest)| newest));
         let mut older: BTreeSet<u64> =
             self.candles.damage().all().into_iter().map(|(_, open_us)| bucket(open_us)).collect();
         older.extend(lock(&self.unresolved).keys());
@@ -125,7 +125,7 @@ impl Validator for CandleValidator {
             if result.has_findings {
                 self.validate().await;
             }
-            rest_after(result.work).await;
+            rest_after(result.read_time).await;
         }
     }
 
@@ -134,7 +134,7 @@ impl Validator for CandleValidator {
     }
 
     async fn handle_comparison(&self, request: &[u8]) -> Result<Bytes, ServiceError> {
-        let request: rows::Request = decode(request)?;
+        let request: rows::CandleRequest = decode(request)?;
         let answer = self.candles.query(move |store| request.execute(store)).await;
         answer.map(|answer| encode(&answer)).map_err(|error| ServiceError(error.to_string()))
     }
@@ -144,7 +144,7 @@ impl Validator for CandleValidator {
         self.followed.refresh(&self.candles, self.platform.spawn.as_ref(), now);
         let feeds: Vec<_> = self.hot.feeds().map(|(_, report)| report).collect();
         report.checks.extend(self.followed.checks(&feeds, now));
-        if self.others.session.has_cluster_version(CHECKS_SINCE) {
+        if self.peers.session.has_cluster_version(CHECKS_SINCE) {
             report.set_cache_token(self.candles.cache().token().unwrap_or_default());
         }
     }

@@ -24,7 +24,7 @@ use std::time::Duration;
 const MIN_FILE_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Crashes leave a few unreferenced files. If they exceed both this number and half of the needed files, none is
 /// deleted.
-const STRAYS_MAX: usize = 100;
+const UNREFERENCED_FILES_MAX: usize = 100;
 const POSITION_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl TableReplica {
@@ -49,15 +49,15 @@ impl TableReplica {
         let needed = self.copier.query_table(table, move |store, table| {
             let Some(last) = store.last_up_to_seq(table, seq)? else { return Ok(None) };
             let now = last.version.at.min(now);
-            let reach = store.retained_range(&last, now)?;
+            let retention = store.retained_range(&last, now)?;
             store.verify_files(table)?;
-            Ok(Some((now, reach, store.files(table, reach.since)?)))
+            Ok(Some((now, retention, store.files(table, retention.since)?)))
         });
-        let Some((now, reach, files)) = needed.await? else { return Ok(()) };
+        let Some((now, retention, files)) = needed.await? else { return Ok(()) };
         let mut needed: BTreeSet<String> = files.iter().map(|kept| kept.file.path()).collect();
         needed.extend(forked.iter().cloned());
 
-        let before = WallTime(now.0.saturating_sub(millis(MIN_FILE_AGE))).max(reach.since);
+        let before = WallTime(now.0.saturating_sub(millis(MIN_FILE_AGE))).max(retention.since);
         let count = needed.len();
         let old =
             move |folder: &Folder, table: &str| folder.unreferenced_files(table, &needed, before);
@@ -71,20 +71,20 @@ impl TableReplica {
             Ok((replaced, strays))
         });
         let ((mut unneeded, strays), scope) = (sorted.await?, self.sink.scope());
-        if strays.len() > STRAYS_MAX.max(count / 2) {
+        if strays.len() > UNREFERENCED_FILES_MAX.max(count / 2) {
             let strays = strays.len();
             tracing::warn!(%scope, table, strays, "too many unreferenced files; not deleting them");
         } else {
             unneeded.extend(strays);
         }
-        if reach.first > 0 {
+        if retention.first > 0 {
             let _one = self.publish_lock.lock().await;
-            self.ensure_checkpoint(table, reach.first, false).await?;
+            self.ensure_checkpoint(table, retention.first, false).await?;
         }
         let files = unneeded.len();
         let remove = move |folder: &Folder, table: &str| {
             unneeded.iter().try_for_each(|file: &DataFile| folder.remove(table, file))?;
-            folder.prune_log(table, reach.first)
+            folder.prune_log(table, retention.first)
         };
         let entries = self.copier.in_table(table, remove).await?;
         if files + entries > 0 {
@@ -129,10 +129,10 @@ impl TableReplica {
         mut live: Vec<RegionName>,
     ) -> Result<Vec<RegionName>, StoreError> {
         live.retain(|region| region != self.sink.region());
-        let (now, away) = (self.clock.wall(), millis(RECORD_RETENTION));
+        let (now, absence_ms) = (self.clock.wall(), millis(RECORD_RETENTION));
         let known = self.copier.versions.run_query(move |store| {
             store.record_members(&live, now)?;
-            store.members_since(WallTime(now.0.saturating_sub(away)))
+            store.members_since(WallTime(now.0.saturating_sub(absence_ms)))
         });
         known.await
     }

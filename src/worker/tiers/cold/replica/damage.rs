@@ -15,7 +15,7 @@ const SLO_WINDOW_SCANS: u32 = 12;
 pub struct DamageLog {
     scope: ScopeId,
     clock: Arc<dyn Clock>,
-    counted_for: Duration,
+    slo_window: Duration,
     state: Mutex<State>,
     changed: Notify,
     rescan: Notify,
@@ -40,8 +40,8 @@ pub struct DamageTotals {
 impl DamageLog {
     pub fn new(scope: ScopeId, clock: Arc<dyn Clock>, scan_interval: Duration) -> Self {
         let (state, changed, rescan) = Default::default();
-        let counted_for = scan_interval.saturating_mul(SLO_WINDOW_SCANS);
-        Self { scope, clock, counted_for, state, changed, rescan }
+        let slo_window = scan_interval.saturating_mul(SLO_WINDOW_SCANS);
+        Self { scope, clock, slo_window, state, changed, rescan }
     }
 
     /// Records a damaged file. A file that is already awaiting repair is not logged or counted again.
@@ -72,7 +72,7 @@ impl DamageLog {
     /// Returns how many files of a table were recently found damaged.
     pub fn recent(&self, table: &str) -> u64 {
         let (mut state, now) = (lock(&self.state), self.clock.boot());
-        state.files.retain(|_, (at, _)| now - *at < self.counted_for);
+        state.files.retain(|_, (at, _)| now - *at < self.slo_window);
         state.files.keys().filter(|(of, _)| of == table).count() as u64
     }
 
@@ -95,7 +95,7 @@ impl DamageLog {
         self.rescan.notify_one();
     }
 
-    pub(super) async fn rescan_wanted(&self) {
+    pub(super) async fn wait_for_rescan_request(&self) {
         self.rescan.notified().await;
     }
 }

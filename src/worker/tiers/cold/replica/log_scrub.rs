@@ -19,9 +19,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// Interval between scrubs of a local log's newest entries. Buckets charge for requests, so they use `cold.sync_every`.
-const FOLDER_INTERVAL: Duration = Duration::from_secs(20);
+const LOCAL_SCRUB_INTERVAL: Duration = Duration::from_secs(20);
 /// Maximum number of unknown entries that are read to decide whether they continue the log.
-const UNKNOWN_READ_MAX: usize = 8;
+const UNKNOWN_ENTRIES_READ_MAX: usize = 8;
 
 /// How much of a Delta log a scrub reads. File names and lengths are always checked for the whole log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl TableReplica {
         let parts = [StoredPart::TableLog, StoredPart::Checkpoint];
         let is_local = self.copier.folder.is_local();
         let interval =
-            if is_local { FOLDER_INTERVAL.min(self.scan_interval) } else { self.scan_interval };
+            if is_local { LOCAL_SCRUB_INTERVAL.min(self.scan_interval) } else { self.scan_interval };
         loop {
             tokio::time::sleep(interval).await;
             let is_damaged = parts.iter().any(|part| self.sink.findings().damage(*part).is_some());
@@ -74,11 +74,11 @@ impl TableReplica {
             let Some(shown) = self.remove_strays(table, &listing).await? else { return Ok(()) };
             (listing, shown)
         };
-        let (of, first) = (table.to_owned(), self.retained(table, shown).await?.start);
+        let (of, first) = (table.to_owned(), self.retained_versions(table, shown).await?.start);
         let lengths =
             self.copier.versions.run_query(move |store| store.lengths(&of, first, shown)).await?;
         let compared_from = match depth {
-            LogDepth::Newest => checkpoints::last(shown).unwrap_or(0),
+            LogDepth::Newest => checkpoints::latest_version(shown).unwrap_or(0),
             LogDepth::All | LogDepth::Paced => first,
         };
         let is_suspect = |(number, len): &(u64, u64)| {
@@ -87,11 +87,11 @@ impl TableReplica {
         let suspects: Vec<u64> = lengths.into_iter().filter(is_suspect).map(|it| it.0).collect();
         // Restore the newest entries first, in small batches so that publishing is not blocked for long.
         for numbers in suspects.rchunks(checkpoints::CHECKPOINT_INTERVAL as usize) {
-            self.paced(depth, self.restore_entries(table, numbers, shown)).await?;
+            self.run_scrub_step(depth, self.restore_entries(table, numbers, shown)).await?;
         }
         lock(&self.skipped).remove(table);
 
-        let mut numbers: BTreeSet<u64> = checkpoints::last(shown).into_iter().collect();
+        let mut numbers: BTreeSet<u64> = checkpoints::latest_version(shown).into_iter().collect();
         if depth != LogDepth::Newest {
             numbers.extend(checkpoints::required_versions(first, shown));
             numbers.extend(listing.checkpoints.range(first..shown.max(first)));
@@ -101,12 +101,12 @@ impl TableReplica {
             lock(&self.checkpoints).retain(|key, _| is_kept(key));
         }
         for number in numbers.into_iter().rev() {
-            self.paced(depth, self.restore_checkpoint(table, number, shown)).await?;
+            self.run_scrub_step(depth, self.restore_checkpoint(table, number, shown)).await?;
         }
         Ok(())
     }
 
-    async fn paced(
+    async fn run_scrub_step(
         &self,
         depth: LogDepth,
         step: impl Future<Output = Result<(), ReplicaError>>,
@@ -121,23 +121,23 @@ impl TableReplica {
         Ok(())
     }
 
-    /// Returns the range of versions below `shown` whose log entries must exist.
-    async fn retained(&self, table: &str, shown: u64) -> Result<Range<u64>, ReplicaError> {
+    /// Returns the range of versions below `published` whose log entries must exist.
+    async fn retained_versions(&self, table: &str, published: u64) -> Result<Range<u64>, ReplicaError> {
         let first = self.copier.query_table(table, |store, table| match store.last(table)? {
             Some(last) => Ok(store.retained_range(&last, last.version.at)?.first),
             None => Ok(0),
         });
         Ok(first.await?
-            ..shown.min(lock(&self.inventories).get(table).map_or(0, |seen| seen.versions)))
+            ..published.min(lock(&self.inventories).get(table).map_or(0, |seen| seen.versions)))
     }
 
     async fn restore_entries(
         &self,
         table: &str,
         numbers: &[u64],
-        shown: u64,
+        published: u64,
     ) -> Result<(), ReplicaError> {
-        let (retained, mut entries) = (self.retained(table, shown).await?, Vec::new());
+        let (retained, mut entries) = (self.retained_versions(table, published).await?, Vec::new());
         for number in numbers.iter().filter(|number| retained.contains(number)) {
             entries.extend(self.version(table, *number).await?);
         }
@@ -165,17 +165,17 @@ impl TableReplica {
         &self,
         table: &str,
         number: u64,
-        shown: u64,
+        published: u64,
     ) -> Result<(), ReplicaError> {
-        let retained = self.retained(table, shown).await?;
-        let shown = lock(&self.inventories).get(table).map_or(0, |seen| seen.versions);
+        let retained = self.retained_versions(table, published).await?;
+        let published = lock(&self.inventories).get(table).map_or(0, |seen| seen.versions);
         // An optional checkpoint may have been deleted since it was listed.
-        let is_wanted = checkpoints::required_versions(retained.start, shown).contains(&number);
+        let is_wanted = checkpoints::required_versions(retained.start, published).contains(&number);
         let exists = move |folder: &Folder, table: &str| {
             Ok(is_wanted || folder.checkpoint(table, number)?.is_some())
         };
         if retained.contains(&number) && self.copier.in_table(table, exists).await? {
-            self.ensure_checkpoint(table, number, checkpoints::last(shown) == Some(number)).await?;
+            self.ensure_checkpoint(table, number, checkpoints::latest_version(published) == Some(number)).await?;
         }
         Ok(())
     }
@@ -191,20 +191,20 @@ impl TableReplica {
         let Some(seen) = lock(&self.inventories).get(table).map(|seen| seen.versions) else {
             return Ok(None);
         };
-        let shown = seen.min(count);
-        let before = match shown.checked_sub(1) {
+        let published = seen.min(count);
+        let before = match published.checked_sub(1) {
             Some(number) => self.version(table, number).await?,
             None => None,
         };
-        let has_strays = listing.strays(shown).next().is_some();
+        let has_strays = listing.strays(published).next().is_some();
         let (listing, findings) = (listing.clone(), self.sink.findings().clone());
         let remove = move |folder: &Folder, table: &str| {
-            for (number, _) in listing.entries.range(shown..).take(UNKNOWN_READ_MAX) {
+            for (number, _) in listing.entries.range(published..).take(UNKNOWN_ENTRIES_READ_MAX) {
                 if continues_log(folder, table, *number, before.as_ref())? {
                     return Ok(false);
                 }
             }
-            for name in listing.strays(shown) {
+            for name in listing.strays(published) {
                 let cause =
                     format!("{} belongs to no version of the table", folder.table_address(&name));
                 findings.found(StoredPart::TableLog, cause);
@@ -217,15 +217,15 @@ impl TableReplica {
             return Ok(None);
         }
         if let Some(seen) =
-            lock(&self.inventories).get_mut(table).filter(|seen| seen.versions > shown)
+            lock(&self.inventories).get_mut(table).filter(|seen| seen.versions > published)
         {
-            (seen.versions, seen.ahead, seen.at) = (shown, 0, WallTime::default());
+            (seen.versions, seen.ahead, seen.at) = (published, 0, WallTime::default());
         }
         // A stray entry may have blocked the publication of a version.
         if has_strays {
             self.damage.rescan();
         }
-        Ok(Some(shown))
+        Ok(Some(published))
     }
 }
 

@@ -44,33 +44,33 @@ impl TableReplica {
             });
             let (count, settled) = ends.await?;
             let known = lock(&self.inventories).get(&table).map(|seen| seen.versions);
-            let published =
+            let count_published =
                 move |folder: &Folder, table: &str| folder.published_count(table, count);
-            let mut shown = match known {
-                Some(shown) => shown,
-                None => self.copier.in_table(&table, published).await?,
+            let mut published = match known {
+                Some(published) => published,
+                None => self.copier.in_table(&table, count_published).await?,
             };
-            while shown > count && self.was_rolled_back(&table, shown - 1).await {
-                let (of, number) = (table.clone(), shown - 1);
+            while published > count && self.was_rolled_back(&table, published - 1).await {
+                let (of, number) = (table.clone(), published - 1);
                 self.copier.in_folder(move |folder| folder.unpublish(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
-                shown = number;
+                published = number;
                 lock(&self.checkpoints).retain(|(of, _), _| *of != table);
                 lock(&self.inventories).entry(table.clone()).or_default().verified_chain = None;
             }
-            self.set_ahead(&table, shown.saturating_sub(count));
-            let done = match settled.map(|last| last.version.number).filter(|last| *last >= shown) {
-                Some(last) => self.publish_new(&table, &mut shown, last, upto).await,
+            self.set_ahead(&table, published.saturating_sub(count));
+            let done = match settled.map(|last| last.version.number).filter(|last| *last >= published) {
+                Some(last) => self.publish_new(&table, &mut published, last, upto).await,
                 None => Ok(false),
             };
             let is_uncounted = lock(&self.inventories)
                 .get(&table)
                 .is_some_and(|seen| seen.at == WallTime::default());
-            if known != Some(shown) || is_uncounted {
-                self.update_totals(&table, shown).await?;
+            if known != Some(published) || is_uncounted {
+                self.update_totals(&table, published).await?;
             }
             has_gaps |= done?;
-            if let Some(number) = checkpoints::last(shown) {
+            if let Some(number) = checkpoints::latest_version(published) {
                 let known = lock(&self.checkpoints).get(&(table.clone(), number)).cloned();
                 if known.is_none_or(|known| known.pointer.is_none()) {
                     self.ensure_checkpoint(&table, number, true).await?;
@@ -114,9 +114,9 @@ impl TableReplica {
         let mut ahead = BTreeMap::new();
         for table in TABLES {
             let known = self.copier.query_table(table, VersionStore::version_count).await?;
-            let shown =
+            let published =
                 self.copier.in_folder(move |folder| folder.published_count(table, known)).await?;
-            ahead.extend((shown > known).then_some((table, known..shown)));
+            ahead.extend((published > known).then_some((table, known..published)));
         }
         Ok(ahead)
     }
@@ -139,14 +139,14 @@ impl TableReplica {
     async fn publish_new(
         &self,
         table: &str,
-        shown: &mut u64,
+        published: &mut u64,
         last: u64,
         upto: u64,
     ) -> Result<bool, ReplicaError> {
         let mut has_gaps = false;
         // When far behind, publish the newest versions first. With a checkpoint, readers need no earlier entries.
-        let begins = checkpoints::last(last + 1)
-            .filter(|it| *it >= *shown + checkpoints::CHECKPOINT_INTERVAL);
+        let begins = checkpoints::latest_version(last + 1)
+            .filter(|it| *it >= *published + checkpoints::CHECKPOINT_INTERVAL);
         if let Some(number) = begins
             && let Some(entry) = self.version(table, number).await?
         {
@@ -156,10 +156,10 @@ impl TableReplica {
             self.ensure_checkpoint(table, number, true).await?;
             lock(&self.skipped).insert(table.to_owned(), number);
             self.copier.in_folder(move |folder| folder.publish(&entry)).await?;
-            (*shown, has_gaps) = (number + 1, true);
+            (*published, has_gaps) = (number + 1, true);
         }
         loop {
-            let page = self.page(table, *shown, upto).await?;
+            let page = self.page(table, *published, upto).await?;
             if page.is_empty() {
                 return Ok(has_gaps);
             }
@@ -172,18 +172,18 @@ impl TableReplica {
                 ready.push(entry);
                 if bytes >= FETCH_BATCH_BYTES {
                     let ready = std::mem::take(&mut ready);
-                    self.fetch_and_publish(shown, ready, std::mem::take(&mut files)).await?;
+                    self.fetch_and_publish(published, ready, std::mem::take(&mut files)).await?;
                     bytes = 0;
                 }
             }
-            self.fetch_and_publish(shown, ready, files).await?;
+            self.fetch_and_publish(published, ready, files).await?;
         }
     }
 
     /// Fetches `files`, then publishes `entries` in order, stopping at the first entry with a missing file.
     async fn fetch_and_publish(
         &self,
-        shown: &mut u64,
+        published: &mut u64,
         entries: Vec<VersionEntry>,
         files: Vec<MissingFile>,
     ) -> Result<(), ReplicaError> {
@@ -194,15 +194,15 @@ impl TableReplica {
         for entry in entries.into_iter().take_while(|entry| !lacks(entry)) {
             let number = entry.version.number;
             self.copier.in_folder(move |folder| folder.publish(&entry)).await?;
-            *shown = number + 1;
+            *published = number + 1;
         }
         missing.map_or(Ok(()), |missing| Err(missing.into()))
     }
 
-    /// Recomputes a table's inventory totals for `shown` published versions.
-    async fn update_totals(&self, table: &str, shown: u64) -> Result<(), ReplicaError> {
-        let mut now = Inventory { versions: shown, ..Inventory::default() };
-        if let Some(number) = shown.checked_sub(1)
+    /// Recomputes a table's inventory totals for `published` published versions.
+    async fn update_totals(&self, table: &str, published: u64) -> Result<(), ReplicaError> {
+        let mut now = Inventory { versions: published, ..Inventory::default() };
+        if let Some(number) = published.checked_sub(1)
             && let Some(last) = self.version(table, number).await?
         {
             (now.head, now.at) = (last.head(), last.version.at);

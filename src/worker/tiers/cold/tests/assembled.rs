@@ -45,9 +45,9 @@ async fn holder_without_followers_publishes_nothing_and_rejects_imports() {
     [WEST, EU].iter().for_each(|region| lab.kill(region));
     lab.run(8, &[]).await;
     let east = lab.site(EAST);
-    let shown = east.tables().inventory()["trades"].rows;
+    let published = east.tables().inventory()["trades"].rows;
     lab.run(12, &[BTC]).await;
-    assert_eq!(east.tables().inventory()["trades"].rows, shown);
+    assert_eq!(east.tables().inventory()["trades"].rows, published);
     let (sink, work) =
         (&east.handle(&cold()).sink, ImportJob::Batch(batch(1, group_with_ids(1..9))));
     let imported =

@@ -301,8 +301,8 @@ async fn continue_table(first: impl FnOnce(Version) -> VersionEntry) -> (Site, W
     }
     let entries =
         site.copier.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
-    let told = entries.unwrap().into_iter().map(|entry| entry.version.settings.is_some());
-    assert_eq!(told.collect::<Vec<_>>(), [true, true, false], "settings are restated once");
+    let declared = entries.unwrap().into_iter().map(|entry| entry.version.settings.is_some());
+    assert_eq!(declared.collect::<Vec<_>>(), [true, true, false], "settings are restated once");
     (site, at)
 }
 

@@ -17,22 +17,22 @@ use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
 use std::ops::Range;
 
 /// The `until` value of a file that has not been replaced.
-const NEVER: i64 = i64::MAX;
+const NOT_REPLACED: i64 = i64::MAX;
 
 /// SQL that creates the `file` and `settings` tables. `since` and `until` are in milliseconds. `lost` marks a file that
 /// was removed without a replacement. `settings` has the table settings that versions declare.
-macro_rules! files {
-    ($before:literal) => {
+macro_rules! create_files {
+    ($prefix:literal) => {
         concat!(
             "CREATE TABLE IF NOT EXISTS ",
-            $before,
+            $prefix,
             "file (name TEXT NOT NULL, date TEXT NOT NULL, hash BLOB NOT NULL, since INTEGER NOT NULL,
                until INTEGER NOT NULL, lost INTEGER NOT NULL, merged INTEGER NOT NULL, bytes INTEGER NOT NULL,
                rows INTEGER NOT NULL,
                first_us INTEGER NOT NULL, last_us INTEGER NOT NULL, min_symbol TEXT, max_symbol TEXT, csv_of BLOB,
                PRIMARY KEY (name, date, hash, since)) WITHOUT ROWID;
              CREATE TABLE IF NOT EXISTS ",
-            $before,
+            $prefix,
             "settings (name TEXT NOT NULL, since INTEGER NOT NULL, created INTEGER NOT NULL,
                keep_s INTEGER NOT NULL, PRIMARY KEY (name, since)) WITHOUT ROWID;"
         )
@@ -41,13 +41,13 @@ macro_rules! files {
 
 /// SQL that creates the index on `until`. Renaming a table does not rename its indexes, so this runs after the staged
 /// table is renamed.
-macro_rules! files_by_end {
+macro_rules! create_until_index {
     () => {
         "CREATE INDEX IF NOT EXISTS file_until ON file (name, until);"
     };
 }
 
-pub(super) use {files, files_by_end};
+pub(super) use {create_files, create_until_index};
 
 /// A current or former file of a table, with its lifetime.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,21 +89,21 @@ pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
         }
     }
     if !tx.table_exists(None, "file")? {
-        tx.execute_batch(concat!(files!(""), files_by_end!()))?;
+        tx.execute_batch(concat!(create_files!(""), create_until_index!()))?;
         // Without checksums, the store recomputes all derived tables.
         tx.execute_batch("DELETE FROM checksum")?;
     }
     // An older release may have been staging a snapshot from another region.
     if tx.table_exists(None, "staged_version")? && !tx.table_exists(None, "staged_file")? {
-        tx.execute_batch(files!("staged_"))?;
-        recovery::walk(&tx, "staged_", |_, entry| put(&tx, "staged_", entry))?;
+        tx.execute_batch(create_files!("staged_"))?;
+        recovery::for_each_version(&tx, "staged_", |_, entry| put(&tx, "staged_", entry))?;
     }
     tx.commit()
 }
 
 pub(super) fn put(
     tx: &Transaction<'_>,
-    before: &str,
+    prefix: &str,
     entry: &VersionEntry,
 ) -> rusqlite::Result<()> {
     let VersionEntry { table, version, .. } = entry;
@@ -111,31 +111,31 @@ pub(super) fn put(
     let at = version.at.0.cast_signed();
     if let Some(TableSettings { created, retention_s }) = settings {
         let put = format!(
-            "INSERT OR REPLACE INTO {before}settings (name, since, created, keep_s) VALUES (?1, ?2, ?3, ?4)"
+            "INSERT OR REPLACE INTO {prefix}settings (name, since, created, keep_s) VALUES (?1, ?2, ?3, ?4)"
         );
-        let with = params![table, at, created.0.cast_signed(), retention_s.cast_signed()];
-        tx.prepare_cached(&put)?.execute(with)?;
+        let values = params![table, at, created.0.cast_signed(), retention_s.cast_signed()];
+        tx.prepare_cached(&put)?.execute(values)?;
     }
     // A file that is added again ends its own earlier lifetime.
     for DataFile { date, hash, .. } in replaced.iter().chain(files) {
         let end = format!(
-            "UPDATE {before}file SET until = ?4, lost = ?5
-             WHERE name = ?1 AND date = ?2 AND hash = ?3 AND until = {NEVER}"
+            "UPDATE {prefix}file SET until = ?4, lost = ?5
+             WHERE name = ?1 AND date = ?2 AND hash = ?3 AND until = {NOT_REPLACED}"
         );
         tx.prepare_cached(&end)?.execute((table, date, hash.0, at, version.drops_lost_files()))?;
     }
     for DataFile { date, hash, bytes, rows, first_us, last_us, symbols, csv_of } in files {
         let put = format!(
-            "INSERT OR REPLACE INTO {before}file
+            "INSERT OR REPLACE INTO {prefix}file
                (name, date, hash, since, until, lost, merged, bytes, rows, first_us, last_us, min_symbol, max_symbol, csv_of)
-             VALUES (?1, ?2, ?3, ?4, {NEVER}, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)"
+             VALUES (?1, ?2, ?3, ?4, {NOT_REPLACED}, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)"
         );
         let [bytes, rows, first, last] =
             [bytes, rows, first_us, last_us].map(|it| it.cast_signed());
         let ((least, most), csv_of) = (symbols.clone().unzip(), csv_of.map(|it| it.0));
         let merged = version.rewrites_files();
-        let with = (table, date, hash.0, at, merged, bytes, rows, first, last, least, most, csv_of);
-        tx.prepare_cached(&put)?.execute(with)?;
+        let values = (table, date, hash.0, at, merged, bytes, rows, first, last, least, most, csv_of);
+        tx.prepare_cached(&put)?.execute(values)?;
     }
     Ok(())
 }
@@ -153,7 +153,7 @@ pub(super) fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
         let since = "DELETE FROM file WHERE name = ?1 AND until > ?2 AND since > ?2";
         tx.execute(since, params![table, at])?;
         let until = format!(
-            "UPDATE file SET until = {NEVER}, lost = 0 WHERE name = ?1 AND until > ?2 AND until < {NEVER}"
+            "UPDATE file SET until = {NOT_REPLACED}, lost = 0 WHERE name = ?1 AND until > ?2 AND until < {NOT_REPLACED}"
         );
         tx.execute(&until, params![table, at])?;
     }
@@ -169,13 +169,13 @@ impl SqliteStore<VersionTable> {
 
     /// Returns a table's current files.
     pub fn live_files(&self, table: &str) -> Result<Vec<TableFile>, StoreError> {
-        self.files(table, WallTime(NEVER.cast_unsigned() - 1))
+        self.files(table, WallTime(NOT_REPLACED.cast_unsigned() - 1))
     }
 
     /// Returns a table's current files for one day.
     pub fn live_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
         let filter = "name = ?1 AND date = ?2 AND until = ?3 ORDER BY first_us, hash";
-        self.select_files(filter, params![table, date, NEVER])
+        self.select_files(filter, params![table, date, NOT_REPLACED])
     }
 
     /// Returns the files, as of `at`, that may have rows within `times_us`, sorted by time.
@@ -190,7 +190,7 @@ impl SqliteStore<VersionTable> {
         let [start, end] = [times_us.start, times_us.end].map(|it| it.min(LATEST_US));
         let (first_day, last_day) =
             (partition_date(WallTime(start / 1000)), partition_date(WallTime(end / 1000)));
-        let at = i64::try_from(at.0).unwrap_or(NEVER - 1);
+        let at = i64::try_from(at.0).unwrap_or(NOT_REPLACED - 1);
         let files = self.select_files(
             "name = ?1 AND date BETWEEN ?2 AND ?3 AND since <= ?4 AND +until > ?4 AND lost = 0
                AND last_us >= ?5 AND first_us < ?6 ORDER BY date, first_us, hash",
@@ -225,9 +225,9 @@ impl SqliteStore<VersionTable> {
 
     /// Returns whether a file is no longer needed, because it is lost or was replaced before the retention period.
     pub fn is_obsolete(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
-        match (self.end_of(table, file)?, self.last(table)?) {
+        match (self.removal_of(table, file)?, self.last(table)?) {
             (Some((_, true)), _) => Ok(true),
-            (Some((until, false)), Some(last)) if until.0 < NEVER.cast_unsigned() => {
+            (Some((until, false)), Some(last)) if until.0 < NOT_REPLACED.cast_unsigned() => {
                 Ok(until <= self.retained_range(&last, last.version.at)?.since)
             }
             _ => Ok(false),
@@ -236,18 +236,18 @@ impl SqliteStore<VersionTable> {
 
     /// Returns whether any of `files` was marked as lost.
     pub fn is_any_lost(&self, table: &str, files: &[DataFile]) -> Result<bool, StoreError> {
-        let is_lost = |file| Ok(self.end_of(table, file)?.is_some_and(|(_, is_lost)| is_lost));
+        let is_lost = |file| Ok(self.removal_of(table, file)?.is_some_and(|(_, is_lost)| is_lost));
         files.iter().try_fold(false, |any, file| Ok(any || is_lost(file)?))
     }
 
     /// Returns whether any version references the file.
     pub fn is_referenced(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
-        Ok(self.end_of(table, file)?.is_some())
+        Ok(self.removal_of(table, file)?.is_some())
     }
 
-    /// Returns when a file was removed ([`NEVER`] for a live file) and whether it is lost, or `None` for an unknown
+    /// Returns when a file was removed ([`NOT_REPLACED`] for a live file) and whether it is lost, or `None` for an unknown
     /// file.
-    fn end_of(&self, table: &str, file: &DataFile) -> Result<Option<(WallTime, bool)>, StoreError> {
+    fn removal_of(&self, table: &str, file: &DataFile) -> Result<Option<(WallTime, bool)>, StoreError> {
         let last = "SELECT until, lost FROM file WHERE name = ?1 AND date = ?2 AND hash = ?3
                     ORDER BY until DESC LIMIT 1";
         let read = |row: &Row<'_>| Ok((WallTime(unsigned(row, 0)?), row.get(1)?));
@@ -265,7 +265,7 @@ impl SqliteStore<VersionTable> {
         let last = "SELECT created, keep_s FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
         self.run_sql(|db| SETTINGS.verify(db, None))?;
-        self.select_first(last, params![table, i64::try_from(at.0).unwrap_or(NEVER)], read)
+        self.select_first(last, params![table, i64::try_from(at.0).unwrap_or(NOT_REPLACED)], read)
     }
 
     /// Returns the table schema that was in effect at `at`.
@@ -281,8 +281,8 @@ impl SqliteStore<VersionTable> {
     ) -> Result<Option<VersionEntry>, StoreError> {
         let last = "SELECT since FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
-        let with = params![table, i64::try_from(at.0).unwrap_or(NEVER)];
-        let since = self.select_first(last, with, |row| unsigned(row, 0))?;
+        let values = params![table, i64::try_from(at.0).unwrap_or(NOT_REPLACED)];
+        let since = self.select_first(last, values, |row| unsigned(row, 0))?;
         let Some((since, last)) = since.zip(self.last(table)?) else { return Ok(None) };
         self.last_at(table, last.version.number + 1, WallTime(since))
     }
@@ -305,7 +305,7 @@ impl SqliteStore<VersionTable> {
     fn select_files(
         &self,
         filter: &str,
-        with: impl rusqlite::Params,
+        values: impl rusqlite::Params,
     ) -> Result<Vec<TableFile>, StoreError> {
         let read = |row: &Row<'_>| {
             let number = |at: usize| unsigned(row, at);
@@ -319,12 +319,12 @@ impl SqliteStore<VersionTable> {
                 symbols: row.get::<_, Option<String>>(9)?.zip(row.get(10)?),
                 csv_of: row.get::<_, Option<[u8; 32]>>(11)?.map(Hash),
             };
-            let until = Some(row.get::<_, i64>(8)?).filter(|until| *until != NEVER);
+            let until = Some(row.get::<_, i64>(8)?).filter(|until| *until != NOT_REPLACED);
             let until = until.map(|until| WallTime(until.cast_unsigned()));
             Ok(TableFile { file, since: WallTime(number(6)?), merged: row.get(7)?, until })
         };
         let columns = "date, hash, bytes, rows, first_us, last_us, since, merged, until,
                        min_symbol, max_symbol, csv_of";
-        self.select_all(&format!("SELECT {columns} FROM file WHERE {filter}"), with, read)
+        self.select_all(&format!("SELECT {columns} FROM file WHERE {filter}"), values, read)
     }
 }

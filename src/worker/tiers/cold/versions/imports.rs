@@ -14,9 +14,9 @@ use rusqlite::Transaction;
 use std::collections::BTreeMap;
 
 /// Name of the set of trade ids that each import owns, keyed by `"IMPORT_ID SOURCE"`.
-const OWNED: &str = "import.ids";
+const OWNED_IDS: &str = "import.ids";
 /// Name of the set of table versions that each import wrote, keyed by import id.
-const VERSIONS: &str = "import.versions";
+const IMPORT_VERSIONS: &str = "import.versions";
 /// Name of the set of minutes whose candles must be rebuilt, keyed by source.
 pub const STALE_MINUTES: &str = "import.stale";
 /// Name of a superset of the minutes with imported trades, keyed by source.
@@ -32,7 +32,7 @@ impl Ownership {
     /// Returns the ids that one import owns, or that all imports own if `import` is `None`.
     pub fn of(&self, import: Option<&str>) -> IdsBySource {
         let mut all = IdsBySource::new();
-        for (_, source, ids) in self.parts().filter(|(id, ..)| import.is_none_or(|it| it == *id)) {
+        for (_, source, ids) in self.entries().filter(|(id, ..)| import.is_none_or(|it| it == *id)) {
             all.entry(source.to_owned()).or_default().insert_all(ids);
         }
         all
@@ -44,7 +44,7 @@ impl Ownership {
             let shared = owned.within(ids.get(source)?);
             (!shared.is_empty()).then(|| (format!("{import} {source}"), shared))
         };
-        self.parts().filter_map(shared).collect()
+        self.entries().filter_map(shared).collect()
     }
 
     /// Returns the imports that own any of `ids`.
@@ -52,7 +52,7 @@ impl Ownership {
         self.within(ids).keys().filter_map(|key| Some(key.split_once(' ')?.0.to_owned())).collect()
     }
 
-    fn parts(&self) -> impl Iterator<Item = (&str, &str, &IdSet)> {
+    fn entries(&self) -> impl Iterator<Item = (&str, &str, &IdSet)> {
         let owned = self.0.iter().filter(|(_, ids)| !ids.is_empty());
         owned.filter_map(|(key, ids)| {
             key.split_once(' ').map(|(import, source)| (import, source, ids))
@@ -62,31 +62,31 @@ impl Ownership {
 
 pub(super) fn put(
     tx: &Transaction<'_>,
-    before: &str,
+    prefix: &str,
     seq: u64,
     entry: &VersionEntry,
 ) -> rusqlite::Result<()> {
     let VersionNotes { import, disowned, stale, rebuilt, .. } = &entry.version.notes;
-    for (name, released) in [(OWNED, disowned), (STALE_MINUTES, rebuilt)] {
+    for (name, released) in [(OWNED_IDS, disowned), (STALE_MINUTES, rebuilt)] {
         for (key, ids) in released {
-            add_ids(tx, before, seq, (name, &format!("{RELEASED_PREFIX}{key}")), ranges(ids))?;
+            add_ids(tx, prefix, seq, (name, &format!("{RELEASED_PREFIX}{key}")), ranges(ids))?;
         }
     }
     for (source, minutes) in stale {
-        add_ids(tx, before, seq, (STALE_MINUTES, source), ranges(minutes))?;
-        add_ids(tx, before, seq, (IMPORTED_MINUTES, source), ranges(minutes))?;
+        add_ids(tx, prefix, seq, (STALE_MINUTES, source), ranges(minutes))?;
+        add_ids(tx, prefix, seq, (IMPORTED_MINUTES, source), ranges(minutes))?;
     }
     let Some(import) = import else { return Ok(()) };
     for (source, ids) in &entry.version.ids {
-        add_ids(tx, before, seq, (OWNED, &format!("{} {source}", import.id)), ranges(ids))?;
+        add_ids(tx, prefix, seq, (OWNED_IDS, &format!("{} {source}", import.id)), ranges(ids))?;
     }
     let number = IdRange { first: entry.version.number, last: entry.version.number };
-    add_ids(tx, before, seq, (VERSIONS, &import.id), [number].into_iter())
+    add_ids(tx, prefix, seq, (IMPORT_VERSIONS, &import.id), [number].into_iter())
 }
 
 impl VersionStore {
     pub fn ownership(&self) -> Result<Ownership, StoreError> {
-        self.ids(OWNED).map(Ownership)
+        self.ids(OWNED_IDS).map(Ownership)
     }
 
     /// Returns the minutes that are stale, plus those that the `latest` versions rebuilt.
@@ -101,13 +101,13 @@ impl VersionStore {
 
     /// Returns the versions that added or removed an import's rows.
     pub fn versions_of_import(&self, id: &str) -> Result<Vec<VersionEntry>, StoreError> {
-        self.versions_by_number(&self.ids(VERSIONS)?.remove(id).unwrap_or_default())
+        self.versions_by_number(&self.ids(IMPORT_VERSIONS)?.remove(id).unwrap_or_default())
     }
 
     /// Returns all imports, newest first.
     pub fn imports(&self) -> Result<Vec<ImportStatus>, StoreError> {
         let (ownership, mut all) = (self.ownership()?, Vec::new());
-        for (id, numbers) in self.ids(VERSIONS)? {
+        for (id, numbers) in self.ids(IMPORT_VERSIONS)? {
             let mut status: Option<ImportStatus> = None;
             for VersionEntry { version, .. } in self.versions_by_number(&numbers)? {
                 let Some(note) = version.notes.import else { continue };

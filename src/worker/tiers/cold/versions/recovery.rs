@@ -1,6 +1,6 @@
 //! Verifies the stored versions against their hash chain, and rebuilds the derived SQLite tables from them.
 
-use super::{VersionEntry, VersionStore, put_derived, read_entry_row, selected, unsigned};
+use super::{VersionEntry, VersionStore, put_derived, read_entry_row, select_entry, unsigned};
 use crate::storage::fenced_log::sqlite::{self, Checksummed, UNDO_RECORDS_MAX, corrupt};
 use crate::storage::fenced_log::store::StoreError;
 use cryptorun_core::types::position::Hash;
@@ -14,12 +14,12 @@ const REGION: Checksummed = Checksummed { table: "region", partition: None };
 pub(super) const CHECKSUMMED: &[Checksummed] = &[VERSION, IDS, FILE, SETTINGS, REGION];
 
 /// Calls `visit` with every version and its record's sequence number. Fails if the hash chain is broken.
-pub(super) fn walk(
+pub(super) fn for_each_version(
     db: &Connection,
     prefix: &str,
     mut visit: impl FnMut(u64, &VersionEntry) -> rusqlite::Result<()>,
 ) -> rusqlite::Result<()> {
-    let all = format!("{}, seq FROM {prefix}version ORDER BY name, number", selected!());
+    let all = format!("{}, seq FROM {prefix}version ORDER BY name, number", select_entry!());
     let mut query = db.prepare(&all)?;
     let (mut rows, mut last) = (query.query([])?, None::<(String, u64, Hash)>);
     while let Some(row) = rows.next()? {
@@ -46,7 +46,7 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
     }
     tx.execute_batch("DELETE FROM ids; DELETE FROM file; DELETE FROM settings;")?;
     let settled = sqlite::position(tx)?.seq.saturating_sub(UNDO_RECORDS_MAX);
-    walk(tx, "", |seq, entry| put_derived(tx, "", if seq <= settled { 0 } else { seq }, entry))?;
+    for_each_version(tx, "", |seq, entry| put_derived(tx, "", if seq <= settled { 0 } else { seq }, entry))?;
     tx.execute_batch(
         "UPDATE version SET sum = checksum(name, number, seq, entry) WHERE sum IS NULL",
     )

@@ -9,13 +9,13 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use rusqlite::params;
 
-macro_rules! regions {
+macro_rules! create_regions {
     () => {
         "CREATE TABLE IF NOT EXISTS region (name TEXT PRIMARY KEY, heard INTEGER NOT NULL) WITHOUT ROWID;"
     };
 }
 
-pub(super) use regions;
+pub(super) use create_regions;
 
 impl SqliteStore<VersionTable> {
     /// Records that `regions` are members of the scope at `now`.

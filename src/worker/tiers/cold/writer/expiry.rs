@@ -2,7 +2,7 @@
 //!
 //! A record announces the cutoff before any version applies it, so coverage never reports the removed trades as a hole.
 
-use super::{TableWriter, WriterError, spans};
+use super::{TableWriter, WriterError, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry, VersionStore};
 use crate::tiers::cold::{CANDLES, PARQUET_TABLES, TRADES, partition_date};
@@ -51,7 +51,7 @@ impl TableWriter {
             let through = partition_date(WallTime(last_us / 1000));
             tracing::info!(scope = %self.copier.scope, table, through, "removing days past the retention");
             let notes =
-                VersionNotes { released: spans(released), corrects: true, ..Default::default() };
+                VersionNotes { released: to_id_spans(released), corrects: true, ..Default::default() };
             return self.build_replacement(table, token, notes, files, Vec::new()).await.map(Some);
         }
         Ok(None)

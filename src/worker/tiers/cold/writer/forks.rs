@@ -4,7 +4,7 @@
 //! live trades come from the warm scope's own forks.
 
 use super::import_jobs::stale_minutes;
-use super::{TableWriter, WriterError, WriterState, contains, spans, write_trades};
+use super::{TableWriter, WriterError, WriterState, contains, to_id_spans, write_trades};
 use crate::ingest::ids::IdSet;
 use crate::replication::forks;
 use crate::scope::ScopeContext;
@@ -129,7 +129,7 @@ impl TableWriter {
         let rows = times.iter().map(|(source, it)| (source.clone(), it.len() as u64)).collect();
         let stale = times.into_iter().map(|(source, it)| (source, stale_minutes(it.into_iter())));
         let (import, stale) =
-            (import.map(|note| ImportNote { rows, ..note }), spans(stale.collect()));
+            (import.map(|note| ImportNote { rows, ..note }), to_id_spans(stale.collect()));
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
         self.copier.imports.work_available.notify_one(); // Trigger the rebuild of the batch's candles.

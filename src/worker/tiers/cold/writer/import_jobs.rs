@@ -2,7 +2,7 @@
 //!
 //! Rows are compared and encoded on a blocking thread. A failed job changes nothing and does not stop the writer.
 
-use super::{TableWriter, WriterError, spans, to_write, write_trades};
+use super::{TableWriter, WriterError, to_id_spans, to_write, write_trades};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
@@ -26,7 +26,7 @@ use std::time::Duration;
 /// Time budget for one step of a long job, because live trades and the lease wait for each step.
 pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
 /// Maximum number of id ranges in one batch, because the version must list every range that it adds.
-const RUNS_MAX: usize = 20_000;
+const ID_RANGES_MAX: usize = 20_000;
 /// Minutes this close to a changed trade are also marked stale, so that sparse trades produce few ranges.
 const MARGIN_MINUTES: u64 = 60;
 
@@ -45,7 +45,7 @@ impl TableWriter {
         if self.writing.is_none() {
             return Ok(PendingWrite::default());
         }
-        let made = match self.copier.imports.next() {
+        let built = match self.copier.imports.next() {
             None => self.background_step(token).await,
             Some((work, answer)) => {
                 let done = match work {
@@ -54,9 +54,9 @@ impl TableWriter {
                     ImportJob::Rebuild => self.rebuild_step(token).await.map_err(Into::into),
                 };
                 match done {
-                    Ok((made, reply)) if !made.is_empty() => {
+                    Ok((built, reply)) if !built.is_empty() => {
                         self.pending_import_reply = Some((answer, reply));
-                        made
+                        built
                     }
                     // Nothing was written, so reply now. A disconnected client will retry.
                     unchanged => {
@@ -66,7 +66,7 @@ impl TableWriter {
                 }
             }
         };
-        Ok(to_write(&made))
+        Ok(to_write(&built))
     }
 
     pub(super) fn reply_to_import(&mut self) {
@@ -83,14 +83,14 @@ impl TableWriter {
             Some(writing) if !writing.is_importing => self.rebuild_step(token).await,
             _ => return Vec::new(),
         };
-        let (made, reply) = step.unwrap_or_else(|error| {
+        let (built, reply) = step.unwrap_or_else(|error| {
             tracing::warn!(scope = %self.copier.scope, %error, "cannot update imported rows; retrying");
             Default::default()
         });
         if reply.has_more {
             self.copier.imports.work_available.notify_one();
         }
-        made
+        built
     }
 
     async fn import_batch(
@@ -135,10 +135,10 @@ impl TableWriter {
         self.add_neighbours(&ids, &mut stale).await?;
         let lasts = trades.chunk_by(TableTrade::has_same_source).filter_map(<[TableTrade]>::last);
         let lasts: Vec<_> = lasts.map(|it| (it.source(), (it.id, it.at_us))).collect();
-        let stale = if is_tracked { spans(stale) } else { BTreeMap::new() };
+        let stale = if is_tracked { to_id_spans(stale) } else { BTreeMap::new() };
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
-        let made = self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
+        let built = self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
         if let Some(writing) = &mut self.writing {
             writing.removal = None;
             writing.last_imported.extend(lasts);
@@ -149,7 +149,7 @@ impl TableWriter {
                 writing.ids.entry(source).or_default().insert_all(&ids);
             }
         }
-        Ok((vec![made], reply))
+        Ok((vec![built], reply))
     }
 }
 
@@ -213,7 +213,7 @@ fn additions(
             return Err(BatchImportError::ConflictingTrade { source_name: source, why });
         }
         runs += ids.len();
-        if runs > RUNS_MAX {
+        if runs > ID_RANGES_MAX {
             return Err(BatchImportError::Interleaved(source));
         }
         if !new.is_empty() {

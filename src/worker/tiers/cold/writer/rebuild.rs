@@ -5,7 +5,7 @@
 
 use super::datasets::{write_longer, write_minutes};
 use super::import_jobs::STEP_TIME;
-use super::{TableWriter, WriterError, contains, spans};
+use super::{TableWriter, WriterError, contains, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
 use crate::storage::fenced_log::proofs::SourceProof;
@@ -71,7 +71,7 @@ enum LiveMinuteRebuild {
 }
 
 #[derive(Default)]
-struct Change {
+struct TableChange {
     files: Vec<DataFile>,
     replaced: Vec<DataFile>,
 }
@@ -104,20 +104,20 @@ impl TableWriter {
                 writing.boundary_minutes.extend((!left.is_empty()).then_some((source, left)));
             }
         }
-        let mut made = Vec::new();
+        let mut built = Vec::new();
         if rebuilt.values().all(IdSet::is_empty) {
-            return Ok((made, ImportJobResult::default()));
+            return Ok((built, ImportJobResult::default()));
         }
-        for (table, Change { files, replaced }) in [CANDLES, INTERVALS].into_iter().zip(changes) {
+        for (table, TableChange { files, replaced }) in [CANDLES, INTERVALS].into_iter().zip(changes) {
             if !files.is_empty() || !replaced.is_empty() {
                 let notes = VersionNotes { corrects: !replaced.is_empty(), ..Default::default() };
-                made.push(self.build_replacement(table, token, notes, replaced, files).await?);
+                built.push(self.build_replacement(table, token, notes, replaced, files).await?);
             }
         }
         // Record this in the `trades` table, to keep it ordered with the versions that marked the minutes stale.
-        let notes = VersionNotes { rebuilt: spans(rebuilt), ..VersionNotes::default() };
-        made.push(self.build_replacement(TRADES, token, notes, Vec::new(), Vec::new()).await?);
-        Ok((made, ImportJobResult { rows: Vec::new(), has_more }))
+        let notes = VersionNotes { rebuilt: to_id_spans(rebuilt), ..VersionNotes::default() };
+        built.push(self.build_replacement(TRADES, token, notes, Vec::new(), Vec::new()).await?);
+        Ok((built, ImportJobResult { rows: Vec::new(), has_more }))
     }
 }
 
@@ -175,7 +175,7 @@ impl RebuildStep {
     }
 
     /// Rebuilds days until the time budget is spent. Returns the changes, the rebuilt minutes and whether work remains.
-    fn run(&self, folder: &Folder) -> Result<([Change; 2], IdsBySource, bool), WriterError> {
+    fn run(&self, folder: &Folder) -> Result<([TableChange; 2], IdsBySource, bool), WriterError> {
         let (mut changes, mut rebuilt, begun) =
             (Default::default(), IdsBySource::new(), Instant::now());
         for day in &self.days {
@@ -197,7 +197,7 @@ impl RebuildStep {
         &self,
         folder: &Folder,
         day: &StaleDay,
-        [minutes, longer]: &mut [Change; 2],
+        [minutes, longer]: &mut [TableChange; 2],
     ) -> Result<IdsBySource, WriterError> {
         let selection = Selection::of_sources(day.stale.keys());
         let mut files = Vec::new();
@@ -267,7 +267,7 @@ impl RebuildStep {
         day: &StaleDay,
         minutes: &[TableCandle],
         mut changed: BTreeSet<IntervalKey>,
-        longer: &mut Change,
+        longer: &mut TableChange,
     ) -> Result<(), WriterError> {
         let mut files = Vec::new();
         for file in &day.longer {

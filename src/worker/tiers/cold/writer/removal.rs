@@ -5,7 +5,7 @@
 
 use super::import_jobs::{STEP_TIME, stale_minutes};
 use super::repairs::write_remainder;
-use super::{TableWriter, WriterError, contains, spans};
+use super::{TableWriter, WriterError, contains, to_id_spans};
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportJobResult};
@@ -29,7 +29,7 @@ pub(super) struct Removal {
 }
 
 #[derive(Default)]
-struct Removed {
+struct RemovalStep {
     replaced: Vec<DataFile>,
     files: Vec<DataFile>,
     rows: BTreeMap<String, u64>,
@@ -101,8 +101,8 @@ impl TableWriter {
         candidates
             .retain(|file| selection.may_be_in_file(file) && !removal.checked.contains(&file.hash));
         let ids = removal.ids.clone();
-        let run = self.run_blocking(move |folder| Removed::from_files(folder, candidates, &ids));
-        let Removed { replaced, files, rows, ids, mut stale, checked, has_more } = run.await??;
+        let run = self.run_blocking(move |folder| RemovalStep::from_files(folder, candidates, &ids));
+        let RemovalStep { replaced, files, rows, ids, mut stale, checked, has_more } = run.await??;
         removal.checked.extend(checked.into_iter().chain(files.iter().map(|file| file.hash)));
         if note.is_none() && !rows.is_empty() {
             tracing::warn!(scope = %self.copier.scope, ?rows, "live trades replace imported rows with the same ids");
@@ -111,13 +111,13 @@ impl TableWriter {
         self.add_neighbours(&ids, &mut stale).await?;
         let released = if has_more { ids } else { removal.ids.clone() };
         let notes = VersionNotes {
-            released: spans(released.clone()),
+            released: to_id_spans(released.clone()),
             corrects: true,
             import: note.map(|note| ImportNote { rows, ..note }),
-            stale: spans(stale),
+            stale: to_id_spans(stale),
             ..VersionNotes::default()
         };
-        let made = self.build_replacement(TRADES, token, notes, replaced, files).await?;
+        let built = self.build_replacement(TRADES, token, notes, replaced, files).await?;
         if let Some(writing) = &mut self.writing {
             writing.release(&released);
             // Exclude released ids from later steps, because live trades may have reused them by then.
@@ -126,11 +126,11 @@ impl TableWriter {
             });
             writing.removal = has_more.then_some(removal);
         }
-        Ok((vec![made], ImportJobResult { rows: Vec::new(), has_more }))
+        Ok((vec![built], ImportJobResult { rows: Vec::new(), has_more }))
     }
 }
 
-impl Removed {
+impl RemovalStep {
     /// Rewrites `files` without the rows in `ids`, until the step's time budget is spent.
     fn from_files(
         folder: &Folder,

@@ -1,6 +1,6 @@
 //! Builds versions that change existing rows, by removing lost files or replacing corrected trades.
 
-use super::{TableWriter, WriterError, spans, to_table_trade, write_daily_files};
+use super::{TableWriter, WriterError, to_id_spans, to_table_trade, write_daily_files};
 use crate::ingest::model::IdRange;
 use crate::scope::conflict::Conflict;
 use crate::tiers::cold::folder::Folder;
@@ -33,7 +33,7 @@ impl TableWriter {
             let released =
                 if releases { self.ids_only_in(&lost).await? } else { IdsBySource::new() };
             self.writing.iter_mut().for_each(|writing| writing.release(&released));
-            let notes = VersionNotes { released: spans(released), ..VersionNotes::default() };
+            let notes = VersionNotes { released: to_id_spans(released), ..VersionNotes::default() };
             return self.build_replacement(table, token, notes, lost, Vec::new()).await.map(Some);
         }
         Ok(None)
@@ -57,13 +57,13 @@ impl TableWriter {
         });
         let (writers, remaining) = read.await?;
         let subtract = move |folder: &Folder| {
-            let mut ids = ids_of(writers.iter());
+            let mut ids = ids_of_versions(writers.iter());
             for file in remaining {
                 // If this file is unreadable too, assume that it has every id of the versions that overlap it in time.
                 let overlaps =
                     |it: &DataFile| it.first_us <= file.last_us && file.first_us <= it.last_us;
-                let held = ids_in(folder, &file).unwrap_or_else(|_| {
-                    ids_of(writers.iter().filter(|it| it.version.files.iter().any(overlaps)))
+                let held = ids_in_file(folder, &file).unwrap_or_else(|_| {
+                    ids_of_versions(writers.iter().filter(|it| it.version.files.iter().any(overlaps)))
                 });
                 for (source, held) in held {
                     ids.entry(source).and_modify(|ids| *ids = ids.without(&held));
@@ -90,16 +90,16 @@ impl TableWriter {
                 }
                 Ok(files)
             });
-            let spans = |it: &TableFile| {
+            let may_have_trade = |it: &TableFile| {
                 times.iter().any(|at_us| (it.file.first_us..=it.file.last_us).contains(at_us))
             };
             let files: Vec<DataFile> =
-                files.await?.into_iter().filter(spans).map(|kept| kept.file).collect();
-            let right = to_table_trade(&kept);
-            let rewrite = move |folder: &Folder| {
-                files.into_iter().find_map(|it| rewrite(folder, it, &right).transpose())
+                files.await?.into_iter().filter(may_have_trade).map(|kept| kept.file).collect();
+            let corrected = to_table_trade(&kept);
+            let correct_file = move |folder: &Folder| {
+                files.into_iter().find_map(|it| correct_file(folder, it, &corrected).transpose())
             };
-            match self.run_blocking(rewrite).await?.transpose() {
+            match self.run_blocking(correct_file).await?.transpose() {
                 Ok(None) => drop(self.corrections.pop()),
                 Ok(Some((wrong, files))) => {
                     tracing::info!(source = %kept.source, id = kept.id, "trade corrected in its table");
@@ -118,21 +118,21 @@ impl TableWriter {
     }
 }
 
-/// If `file` has a different trade with the id of `right`, writes replacement files. Returns the old and new files.
-fn rewrite(
+/// If `file` has a different trade with the id of `corrected`, writes replacement files. Returns the old and new files.
+fn correct_file(
     folder: &Folder,
     file: DataFile,
-    right: &TableTrade,
+    corrected: &TableTrade,
 ) -> Result<Option<(DataFile, Vec<DataFile>)>, WriterError> {
     let is_wrong = |it: &TableTrade| {
-        (it.id, &it.symbol, &it.venue) == (right.id, &right.symbol, &right.venue) && it != right
+        (it.id, &it.symbol, &it.venue) == (corrected.id, &corrected.symbol, &corrected.venue) && it != corrected
     };
     let (bytes, rows) = trades::filter(folder.open_file(TRADES, &file)?, |trade| !is_wrong(trade))?;
     if rows == file.rows {
         return Ok(None);
     }
     let mut files =
-        write_daily_files(folder, TRADES, vec![right.clone()], |trade| trade.at_us, trades::write)?;
+        write_daily_files(folder, TRADES, vec![corrected.clone()], |trade| trade.at_us, trades::write)?;
     if rows > 0 {
         files.push(write_remainder(folder, &file, &bytes, rows)?);
     }
@@ -151,7 +151,7 @@ pub(super) fn write_remainder(
     folder.put(TRADES, &rest, bytes).map(|()| rest)
 }
 
-fn ids_of<'a>(entries: impl Iterator<Item = &'a VersionEntry>) -> IdsBySource {
+fn ids_of_versions<'a>(entries: impl Iterator<Item = &'a VersionEntry>) -> IdsBySource {
     let mut all = IdsBySource::new();
     for (source, ids) in entries.flat_map(VersionEntry::ids) {
         all.entry(source.clone()).or_default().insert_all(&ids);
@@ -160,7 +160,7 @@ fn ids_of<'a>(entries: impl Iterator<Item = &'a VersionEntry>) -> IdsBySource {
 }
 
 /// Returns the trade ids in a file. Imported rows without ids cover the whole time range from the first to the last.
-fn ids_in(folder: &Folder, file: &DataFile) -> Result<IdsBySource, FileError> {
+fn ids_in_file(folder: &Folder, file: &DataFile) -> Result<IdsBySource, FileError> {
     let mut all = IdsBySource::new();
     trades::read_row_groups(folder.read_whole(TRADES, file)?, file.hash, |trades| {
         for trade in trades {

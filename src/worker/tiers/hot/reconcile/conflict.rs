@@ -50,15 +50,15 @@ impl HotTier {
         other: Trade,
         region: &RegionName,
     ) -> Resolution {
-        let (source, id, here) = (&own.source, own.id, &self.parts.region);
+        let (source, id, here) = (&own.source, own.id, &self.config.region);
         let times_us = own.at_us.min(other.at_us)..=own.at_us.max(other.at_us);
         let ids = IdRange { first: id, last: id };
-        let listed = self.parts.history.trades_by_id(source, ids, times_us).await;
+        let listed = self.config.history.trades_by_id(source, ids, times_us).await;
         let listed = listed.map(|listed| listed.trades.into_iter().next()).unwrap_or_else(|why| {
             tracing::warn!(%source, id, why = why.to_string(), "the venue's history does not have this trade");
             None
         });
-        let (decided_by, kept, by) = match (listed, &self.parts.conflicts) {
+        let (decided_by, kept, by) = match (listed, &self.config.conflicts) {
             (Some(listed), _) => (Decider::Venue, listed, "the venue lists"),
             (None, ConflictPolicy::ManualReview) => (Decider::ManualReview, own.clone(), ""),
             (None, ConflictPolicy::PrimaryRegionWins(primary))
@@ -80,7 +80,7 @@ impl HotTier {
         let conflict =
             format!("{source} {id} is {ours} in {here} and {theirs} in {region}; {outcome}");
         let other = if is_same(&kept, &other) { own } else { other };
-        let found_at = self.parts.session.cluster_time();
+        let found_at = self.config.session.cluster_time();
         self.ledger.add_conflict(conflict::Conflict { kept, other, decided_by, found_at });
         self.conflict_found.notify_one();
         Resolution { winner, conflict }

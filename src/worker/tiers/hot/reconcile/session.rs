@@ -24,11 +24,11 @@ const SETTLED_AFTER: Duration = Duration::from_secs(10);
 /// Pause between 1 MB reads of the event log, which limits the scan to half a core.
 const READ_PAUSE: Duration = Duration::from_millis(25);
 /// Maximum trades per message.
-const TRADES_MAX: usize = 2_000;
+const TRADES_PER_MESSAGE_MAX: usize = 2_000;
 /// Send rate limit, so that live trades have priority on the network.
 const BYTES_PER_SECOND: f64 = 1_000_000.0;
 /// Maximum differing subranges examined per round. The next comparison finds the rest.
-const DIFFERING_MAX: usize = 1_024;
+const DIFFERING_RANGES_MAX: usize = 1_024;
 /// Must allow the peer to read an event log of the maximum size twice before it sends anything.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How long to wait for received trades to reach the disk.
@@ -224,7 +224,7 @@ impl<'a> CompareSession<'a> {
                 }
                 open.extend(parts.into_iter().map(|part| (index, part)));
             }
-            open.truncate(DIFFERING_MAX);
+            open.truncate(DIFFERING_RANGES_MAX);
         }
         self.outbound.send(&CompareMessage::Sums(Vec::new())).await?;
         let own = self.read_trades(differ).await?;
@@ -306,7 +306,7 @@ impl Outbound<'_> {
     }
 
     async fn send_trades(&self, trades: Vec<Trade>) -> Result<(), CompareError> {
-        for some in trades.chunks(TRADES_MAX) {
+        for some in trades.chunks(TRADES_PER_MESSAGE_MAX) {
             let bytes = self.send(&CompareMessage::Trades(some.to_vec())).await?;
             tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
         }

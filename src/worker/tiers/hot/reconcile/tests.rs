@@ -110,8 +110,8 @@ async fn three_regions(
         let (compared, results) = mpsc::unbounded_channel();
         let feeds = BTreeMap::from([(VenueId::Kraken, feed)]);
         let usual = hot_config(&clock, region, None, feeds);
-        let parts = HotTierConfig { regions, history: history.clone(), compared, ..usual };
-        let hot = HotTier::open(parts, &log).unwrap();
+        let config = HotTierConfig { regions, history: history.clone(), compared, ..usual };
+        let hot = HotTier::open(config, &log).unwrap();
         let (stored, to) = (hot.clone(), log.clone());
         tokio::spawn(async move {
             while let Some(RegionUpdate { region, update }) = updates_rx.recv().await {
@@ -176,7 +176,7 @@ async fn assert_regions_converge<const COUNT: u64>() {
     for site in &sites {
         let has = site.stored_trades();
         let missing: Vec<u64> = (1..=COUNT).filter(|id| !has.contains_key(id)).collect();
-        assert_eq!(missing, [0u64; 0], "{}", site.hot.parts.region);
+        assert_eq!(missing, [0u64; 0], "{}", site.hot.config.region);
     }
     let lost: u64 =
         (0..3).flat_map(|at| (1..=COUNT).filter(move |id| has(at, *id).is_none())).count() as u64;

@@ -172,38 +172,38 @@ mod tests {
         /// Merging in any order gives the candle of all trades, unless rows partly overlap.
         #[test]
         fn union_equals_the_candle_of_all_trades(
-            leads in prop::collection::btree_set(0u64..40, 0..20),
+            current_ids in prop::collection::btree_set(0u64..40, 0..20),
             forks in prop::collection::vec(prop::collection::btree_set(0u64..40, 1..20), 0..5),
             turn in 0usize..5,
         ) {
-            let standing = of(&leads);
+            let current = of(&current_ids);
             let mut rows: Vec<Candle> = forks.iter().filter_map(of).collect();
-            let settled = merge_candles(standing.as_ref(), None, rows.clone());
-            prop_assert_eq!(settled.fates.rows(), rows.len() as u64, "every row has one outcome");
+            let result = merge_candles(current.as_ref(), None, rows.clone());
+            prop_assert_eq!(result.fates.rows(), rows.len() as u64, "every row has one outcome");
             let forked = rows.clone();
             if !rows.is_empty() {
                 let turn = turn % rows.len();
                 rows.rotate_left(turn);
             }
-            prop_assert_eq!(&merge_candles(standing.as_ref(), None, rows.clone()), &settled, "the order does not matter");
+            prop_assert_eq!(&merge_candles(current.as_ref(), None, rows.clone()), &result, "the order does not matter");
 
-            let now = settled.merged.clone().or(standing.clone());
+            let now = result.merged.clone().or(current.clone());
             let again = merge_candles(now.as_ref(), None, rows);
             prop_assert_eq!(again.merged, None, "a second time changes nothing");
-            if settled.fates.quarantined == 0 {
-                let all: BTreeSet<u64> = forks.iter().flatten().chain(&leads).copied().collect();
+            if result.fates.quarantined == 0 {
+                let all: BTreeSet<u64> = forks.iter().flatten().chain(&current_ids).copied().collect();
                 let whole = of(&all);
                 let numbers = |c: &Candle| (
                     (c.open, c.high, c.low, c.close), (c.volume, c.quote_volume), c.trades, c.holes.clone(),
                 );
                 prop_assert_eq!(now.as_ref().map(numbers), whole.as_ref().map(numbers));
-                let before = standing.as_ref().map_or(0, |candle| candle.trades);
-                prop_assert_eq!(settled.gained, whole.map_or(0, |candle| candle.trades) - before);
+                let before = current.as_ref().map_or(0, |candle| candle.trades);
+                prop_assert_eq!(result.gained, whole.map_or(0, |candle| candle.trades) - before);
             }
             // With the venue's history, no row is quarantined.
             let all: BTreeSet<u64> = (0..40).collect();
-            let told = merge_candles(standing.as_ref(), of(&all), forked);
-            prop_assert_eq!((told.fates.quarantined, told.merged.map(|c| c.trades)), (0, Some(40)));
+            let with_history = merge_candles(current.as_ref(), of(&all), forked);
+            prop_assert_eq!((with_history.fates.quarantined, with_history.merged.map(|c| c.trades)), (0, Some(40)));
         }
     }
 

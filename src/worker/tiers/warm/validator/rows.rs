@@ -39,25 +39,25 @@ pub(super) struct BucketResult {
     /// Whether any fault or mismatch was found, even if it has been repaired.
     pub has_findings: bool,
     /// Time spent reading the store.
-    pub work: Duration,
+    pub read_time: Duration,
 }
 
 /// A request to another region's validator. Variants are sent by index.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum CandleRequest {
     Digests(Range<u64>),
     Rows(Option<Source>, Range<u64>),
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Response {
+pub(super) struct CandleResponse {
     digests: MinuteDigests,
     rows: Vec<Vec<u8>>,
 }
 
-impl Request {
-    pub(super) fn execute(self, store: &CandleStore) -> Result<(Position, Response), StoreError> {
-        let mut response = Response::default();
+impl CandleRequest {
+    pub(super) fn execute(self, store: &CandleStore) -> Result<(Position, CandleResponse), StoreError> {
+        let mut response = CandleResponse::default();
         match self {
             Self::Digests(times) => response.digests = store.scan(times)?.digests,
             Self::Rows(source, times) => {
@@ -82,11 +82,11 @@ struct RowComparison {
 
 impl CandleValidator {
     pub(super) async fn check_bucket(&self, times: Range<u64>) -> Result<BucketResult, StoreError> {
-        let (mut work, mut has_findings) = (Duration::ZERO, false);
+        let (mut read_time, mut has_findings) = (Duration::ZERO, false);
         for attempt in 1.. {
             let (begun, of) = (self.platform.clock.boot(), times.clone());
             let scan = self.candles.query(move |store| store.scan(of)).await?;
-            work += self.platform.clock.boot() - begun;
+            read_time += self.platform.clock.boot() - begun;
             let cause = |is_schema: bool| {
                 let mut faults = scan.faults.iter();
                 faults.find(|it| (it.flaw == Flaw::Undecodable) == is_schema).map(describe)
@@ -102,13 +102,13 @@ impl CandleValidator {
                 is_repaired |= self.repair_fault(scan.at, fault).await?;
             }
             let (digest, is_catching_up) = match is_repaired {
-                true => (self.others.inconclusive(true), true),
+                true => (self.peers.inconclusive(true), true),
                 false => self.compare_digests(&scan, &times, &mut is_repaired).await?,
             };
             has_findings |= !scan.faults.is_empty() || digest.is_failure();
             if attempt >= SCAN_ATTEMPTS_MAX || !(is_repaired || is_catching_up) {
                 let result =
-                    BucketResult { schema, structure, digest, is_catching_up, has_findings, work };
+                    BucketResult { schema, structure, digest, is_catching_up, has_findings, read_time };
                 return Ok(result);
             }
             if !is_repaired {
@@ -127,13 +127,13 @@ impl CandleValidator {
         is_repaired: &mut bool,
     ) -> Result<(CheckResult, bool), StoreError> {
         let (mut differing, mut is_catching_up) = (BTreeSet::new(), false);
-        let request = Request::Digests(times.clone());
-        for region in self.others.reachable() {
-            match self.others.compare::<Response>(&region, &request, scan.at).await {
+        let request = CandleRequest::Digests(times.clone());
+        for region in self.peers.reachable() {
+            match self.peers.compare::<CandleResponse>(&region, &request, scan.at).await {
                 ComparisonResponse::Comparable(other) if other.digests == scan.digests => {
                     return Ok((CheckResult::Pass, false));
                 }
-                ComparisonResponse::Comparable(Response { digests, .. }) => {
+                ComparisonResponse::Comparable(CandleResponse { digests, .. }) => {
                     let minutes = digests.keys().chain(scan.digests.keys());
                     let differs = |minute: &u64| digests.get(minute) != scan.digests.get(minute);
                     differing.extend(minutes.copied().filter(differs));
@@ -143,7 +143,7 @@ impl CandleValidator {
             }
         }
         if differing.is_empty() {
-            return Ok((self.others.inconclusive(is_catching_up), is_catching_up));
+            return Ok((self.peers.inconclusive(is_catching_up), is_catching_up));
         }
         let mut result = CheckResult::Inconclusive("the other region's copy lacks rows".to_owned());
         for minute in differing.into_iter().take(REPAIRS_MAX) {
@@ -187,7 +187,7 @@ impl CandleValidator {
             let released = given_up.as_ref().map(|fault| (&fault.source, &fault.missing_ids));
             store.repair(at, &patch, released)
         };
-        let (is_done, scope) = (self.candles.query(repair).await?, &self.others.scope);
+        let (is_done, scope) = (self.candles.query(repair).await?, &self.peers.scope);
         match (is_done, is_given_up) {
             (true, false) => tracing::warn!(%scope, rows, "candles repaired from another region"),
             (true, true) => {
@@ -209,23 +209,23 @@ impl CandleValidator {
             let rows = rows.iter().filter_map(|row| decode_row(row).ok());
             rows.map(|row| (row.key(), row)).collect()
         };
-        let request = Request::Rows(source, times);
-        let mut others = Vec::new();
-        for region in self.others.reachable() {
-            let response = self.others.compare::<Response>(&region, &request, at).await;
+        let request = CandleRequest::Rows(source, times);
+        let mut peers = Vec::new();
+        for region in self.peers.reachable() {
+            let response = self.peers.compare::<CandleResponse>(&region, &request, at).await;
             if let ComparisonResponse::Comparable(other) = response {
-                others.push(keyed(other.rows));
+                peers.push(keyed(other.rows));
             }
         }
         let own = keyed(self.candles.query(move |store| request.execute(store)).await?.1.rows);
-        let is_exhaustive = self.others.count().is_some_and(|it| it <= others.len());
+        let is_exhaustive = self.peers.count().is_some_and(|it| it <= peers.len());
         let (mut patch, mut disputed) = (Patch::new(), None);
         // A response with the maximum number of rows may be truncated, so ignore keys beyond its last row.
-        let full = others.iter().chain([&own]).filter(|rows| rows.len() >= ROWS_MAX);
+        let full = peers.iter().chain([&own]).filter(|rows| rows.len() >= ROWS_MAX);
         let end = full.filter_map(|rows| rows.keys().next_back()).min();
-        let keys: BTreeSet<_> = others.iter().chain([&own]).flat_map(Rows::keys).collect();
+        let keys: BTreeSet<_> = peers.iter().chain([&own]).flat_map(Rows::keys).collect();
         for key in keys.into_iter().filter(|key| end.is_none_or(|end| *key <= end)) {
-            let theirs: Vec<Option<&Candle>> = others.iter().map(|rows| rows.get(key)).collect();
+            let theirs: Vec<Option<&Candle>> = peers.iter().map(|rows| rows.get(key)).collect();
             match (own.get(key), theirs.as_slice()) {
                 (None, _) => {
                     patch.insert(key.clone(), theirs.into_iter().flatten().next().cloned());

@@ -25,18 +25,18 @@ pub(super) type Suspects = BTreeSet<(Source, u64)>;
 
 impl CandleValidator {
     pub(super) async fn check_samples(&self) -> Result<(), StoreError> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let validation_count = self.validation_count.fetch_add(1, Ordering::Relaxed);
         let suspects = lock(&self.suspects).clone();
         let read = move |store: &mut CandleStore| {
             let mut again = Vec::new();
             for (source, open_us) in suspects {
                 again.extend(store.candles(&source, open_us, open_us + 1, 1)?);
             }
-            Ok((store.newest(SAMPLED_PER_SOURCE)?, again, check_cache(store, turn)?))
+            Ok((store.newest(SAMPLED_PER_SOURCE)?, again, check_cache(store, validation_count)?))
         };
         let (mut newest, again, cache) = self.candles.query(read).await?;
         newest.retain(|candle| candle.state != CandleState::Open);
-        let sample = newest.iter().cycle().skip(turn * RECOMPUTED_MAX % newest.len().max(1));
+        let sample = newest.iter().cycle().skip(validation_count * RECOMPUTED_MAX % newest.len().max(1));
         let sample = sample.take(RECOMPUTED_MAX.min(newest.len())).chain(&again);
         self.results.set(Check::Recompute, self.recompute(sample));
         self.results.set(Check::Cache, cache);
@@ -86,9 +86,9 @@ impl CandleValidator {
 }
 
 /// Compares some cached series with the store, under the store's lock, and empties the cache if one differs.
-fn check_cache(store: &CandleStore, turn: usize) -> Result<CheckResult, StoreError> {
+fn check_cache(store: &CandleStore, validation_count: usize) -> Result<CheckResult, StoreError> {
     let cache = &store.observer().cache;
-    for cached in cache.sample(turn * CACHED_SOURCES_MAX, CACHED_SOURCES_MAX) {
+    for cached in cache.sample(validation_count * CACHED_SOURCES_MAX, CACHED_SOURCES_MAX) {
         let Some(first) = cached.first() else { continue };
         if store.candles(&first.source, first.open_us, u64::MAX, cached.len() + 1)? != cached {
             cache.on_replaced();
