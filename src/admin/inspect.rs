@@ -169,15 +169,16 @@ impl Settings {
             data: &it.data,
             listeners: [("api", listen.api), ("raft", listen.raft), ("health", listen.health)],
         });
-        let workers = self.workers.iter().map(|(file, it @ WorkerSettings { listen, .. })| Process {
-            file,
-            class: Class::Worker,
-            region: &it.region,
-            node: None,
-            tls: it.tls.clone(),
-            data: &it.data,
-            listeners: [("api", listen.api), ("data", listen.data), ("health", listen.health)],
-        });
+        let workers =
+            self.workers.iter().map(|(file, it @ WorkerSettings { listen, .. })| Process {
+                file,
+                class: Class::Worker,
+                region: &it.region,
+                node: None,
+                tls: it.tls.clone(),
+                data: &it.data,
+                listeners: [("api", listen.api), ("data", listen.data), ("health", listen.health)],
+            });
         nodes.chain(workers).collect()
     }
 }

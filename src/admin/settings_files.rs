@@ -107,7 +107,10 @@ impl Checker for SettingsChecker {
             let Ok(file) = Reader::open(path) else { continue };
             let name = sources.display();
             match cluster_of(file, Some(&read)) {
-                Ok(cluster) => found.extend(contradictions(&read, &cluster).map(|text| (path.clone(), format!("{name}: {text}")))),
+                Ok(cluster) => found.extend(
+                    contradictions(&read, &cluster)
+                        .map(|text| (path.clone(), format!("{name}: {text}"))),
+                ),
                 Err(problems) => found.push((path.clone(), format!("with {name}: {problems}"))),
             }
         }

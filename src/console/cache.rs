@@ -1,7 +1,7 @@
 //! Responses that are refreshed in the background, so that an unresponsive region never blocks a page.
 
-use cryptorun_view::failure::Failure;
 use cryptorun_platform::lock;
+use cryptorun_view::failure::Failure;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

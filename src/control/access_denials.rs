@@ -10,9 +10,9 @@
 use crate::service::Service;
 use cryptorun_core::model::command::{Command, TurnedAway};
 use cryptorun_core::model::users::Actor;
-use cryptorun_platform::{boxed, lock};
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::tls::DeniedLogin;
+use cryptorun_platform::{boxed, lock};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

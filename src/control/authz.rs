@@ -4,7 +4,9 @@ use crate::caller::{Permission, check, person};
 use crate::http::{Route, route};
 use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, Release, Renew};
+use cryptorun_core::model::command::{
+    AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, Release, Renew,
+};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::session::{SessionKey, split_worker_name, worker_name};
@@ -81,7 +83,9 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         | Command::Release(Release { session, .. })
         | Command::Handover(Handover { session, .. })
         | Command::AuditDataAct(AuditDataAct { session, .. })
-        | Command::CompareTrades(CompareTrades { session, .. }) => check_session_owner(machine, actor, session, None),
+        | Command::CompareTrades(CompareTrades { session, .. }) => {
+            check_session_owner(machine, actor, session, None)
+        }
         Command::Found(c) | Command::Initialize(Initialize { cluster: c, .. }) => match actor {
             Actor::Person(id)
                 if c.config.people.get(id).is_some_and(|p| p.has_global_role(Role::Admin)) =>

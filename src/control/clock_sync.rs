@@ -3,8 +3,8 @@
 //! The method depends on the host, so `set_clock` in `node.yaml` names the program to run. It may step the clock,
 //! because leases use monotonic time.
 
-use crate::service::Service;
 use crate::drivers::command;
+use crate::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{CLOCK_CRITICAL_MS, Class, Diagnosis, diagnose, offset};
 use cryptorun_core::model::severity::Severity;
@@ -27,8 +27,8 @@ pub async fn run(service: Service, program: Vec<String>) {
         if last.is_some_and(|last| now - last < RETRY_INTERVAL) {
             continue;
         }
-        let Some(why) =
-            service.read_machine(|machine, _| own_clock_fault(&diagnose(machine), service.region()))
+        let Some(why) = service
+            .read_machine(|machine, _| own_clock_fault(&diagnose(machine), service.region()))
         else {
             continue;
         };

@@ -241,7 +241,6 @@ impl RecentProposals {
         !is_backing_off && !self.pending.contains(&key)
     }
 
-
     fn refused(&mut self, key: String, now: BootTime) {
         self.refused.retain(|_, at| now - *at < REFUSAL_BACKOFF);
         self.refused.insert(key, now);

@@ -13,8 +13,8 @@ mod stalls;
 mod unsent;
 mod workers;
 
-use crate::service::Service;
 use crate::history::{HistoryLine, LineBody, OwnReport};
+use crate::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Report};
 use cryptorun_core::model::report::{Answers, DiskState, RegionReport};

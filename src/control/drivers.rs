@@ -86,7 +86,13 @@ impl Drivers {
         Ok(Self { web: Arc::new(WebClient::new()?), clock, programs })
     }
 
-    async fn post_alerts(&self, url: &str, key: &str, bearer: Option<&str>, alerts: &[Alert]) -> Result<(), DeliveryError> {
+    async fn post_alerts(
+        &self,
+        url: &str,
+        key: &str,
+        bearer: Option<&str>,
+        alerts: &[Alert],
+    ) -> Result<(), DeliveryError> {
         if alerts.is_empty() {
             return Ok(());
         }
@@ -98,7 +104,8 @@ impl Drivers {
     async fn deliver(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
         let secret = read_driver_secret(driver)?;
         let (bearer, key) = (secret.as_deref(), format!("{}/{}", notice.cluster_id, notice.id));
-        let (json, api_key) = (|| serde_json::to_string(notice).map_err(failed), bearer.unwrap_or_default());
+        let (json, api_key) =
+            (|| serde_json::to_string(notice).map_err(failed), bearer.unwrap_or_default());
         let request = match &driver.way {
             Way::Webhook { url } => {
                 let (body, url) = (json()?, resolve_url(url)?);
@@ -123,7 +130,9 @@ impl Drivers {
     fn may_run(&self, argv: &[String]) -> Result<(), DeliveryError> {
         let program = Path::new(argv.first().map_or("", String::as_str));
         let has_parent_component = program.components().any(|part| part == Component::ParentDir);
-        match !has_parent_component && self.programs.iter().any(|allowed| program.starts_with(allowed)) {
+        match !has_parent_component
+            && self.programs.iter().any(|allowed| program.starts_with(allowed))
+        {
             true => Ok(()),
             false => Err(failed(format!(
                 "this node may not run {}: add it or its folder to `programs` in node.yaml",

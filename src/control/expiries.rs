@@ -3,11 +3,11 @@
 use crate::service::Service;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Credentials, Expiry};
-use cryptorun_platform::{boxed, lock};
 use cryptorun_platform::https::{HttpsClient, Request};
+use cryptorun_platform::{boxed, lock};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
-use std::sync::{Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);

@@ -4,8 +4,8 @@
 //! means no, and the body gives the cause. The plain port is unauthenticated, so responses contain no user names,
 //! request reasons or data positions.
 
-use crate::service::Service;
 use crate::http::json::Json;
+use crate::service::Service;
 use crate::views;
 use axum::Router;
 use axum::extract::{Query, State};

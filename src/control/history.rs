@@ -10,9 +10,9 @@
 //!  3. No decision depends on the history. A full disk loses history and logs a warning, but stops nothing.
 //!  4. The oldest files are removed beyond [`DAYS_MAX`] days or the size limit.
 
+mod compression;
 mod delta;
 mod difference;
-mod compression;
 
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::Cluster;
@@ -23,8 +23,8 @@ use cryptorun_core::model::scope::Scope;
 use cryptorun_core::model::session::{Session, SessionKey};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::lock;
 use cryptorun_platform::disk::{Disk, DiskFile, OpenMode};
+use cryptorun_platform::lock;
 use delta::DeltaBase;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
@@ -91,8 +91,9 @@ impl LineHeader {
             (b",\"late\":", LineKind::Late),
             (b",\"records\":{\"index\":", LineKind::Records),
         ];
-        let (rest, kind) =
-            kinds.into_iter().find_map(|(prefix, kind)| Some((rest.strip_prefix(prefix)?, kind)))?;
+        let (rest, kind) = kinds
+            .into_iter()
+            .find_map(|(prefix, kind)| Some((rest.strip_prefix(prefix)?, kind)))?;
         let index = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let whole = kind == LineKind::Records && rest[index..].starts_with(b",\"whole\":true");
         Some(Self { at, kind: if whole { LineKind::Snapshot } else { kind } })
@@ -489,7 +490,8 @@ mod tests {
 
     #[test]
     fn header_is_parsed_from_the_first_bytes() {
-        let late = HistoryLine { what: LineBody::Late(own_report("us-east-1", Some(1))), ..report(9) };
+        let late =
+            HistoryLine { what: LineBody::Late(own_report("us-east-1", Some(1))), ..report(9) };
         for (line, kind) in [
             (report(9), LineKind::Report),
             (late, LineKind::Late),

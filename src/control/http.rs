@@ -3,7 +3,6 @@
 //! Handlers only translate between HTTP and the operations in [`crate::service`]. A request's identity comes from its
 //! connection's certificate. This layer limits headers, bodies, request rates and response times.
 
-mod responses;
 mod audit;
 mod cluster;
 mod dispatch;
@@ -15,19 +14,20 @@ mod notify;
 mod promotions;
 mod reads;
 mod regions;
+mod responses;
 mod reviews;
 mod routes;
 mod rules;
 mod sessions;
 
-pub use responses::Limiter;
 pub use dispatch::Dispatcher;
-pub use routes::{ROUTES, Route};
+pub use responses::Limiter;
 pub(crate) use routes::route;
+pub use routes::{ROUTES, Route};
 
-use crate::service::Service;
 use crate::caller::{Caller, Permission, check};
 use crate::health;
+use crate::service::Service;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
@@ -89,9 +89,17 @@ fn router(web: HttpState) -> Router {
 async fn guard_health(State(web): State<HttpState>, request: Request, next: Next) -> Response {
     let may_read = |peer: &Peer| {
         let caller = Caller::new(Arc::clone(&peer.id), None)?;
-        web.service.read_machine(|machine, _| match machine.has_cluster_version(HEALTH_ROLE_SINCE) {
-            true => check(&caller.actor, machine, Permission::RoleOrWorker(Role::Reader), None, None),
-            false => Ok(()),
+        web.service.read_machine(|machine, _| {
+            match machine.has_cluster_version(HEALTH_ROLE_SINCE) {
+                true => check(
+                    &caller.actor,
+                    machine,
+                    Permission::RoleOrWorker(Role::Reader),
+                    None,
+                    None,
+                ),
+                false => Ok(()),
+            }
         })
     };
     match extract::peer_of(request.extensions()).map_or(Ok(()), may_read) {

@@ -6,7 +6,6 @@
 //! Decisions are made in `core::decide`, and consensus is in `cryptorun-raft`.
 
 pub mod access_denials;
-pub mod service;
 pub mod authz;
 pub mod caller;
 mod clock_sync;
@@ -29,6 +28,7 @@ pub mod recorder;
 pub mod refusals;
 mod replay;
 pub mod run;
+pub mod service;
 pub mod settings;
 pub mod simulate;
 #[cfg(test)]

@@ -6,8 +6,8 @@
 //! Counters that alerts use start at 0 for every possible label value, because Prometheus sees no increase in a series
 //! that first appears at 1.
 
-use crate::service::Service;
 use crate::peer_rpc::RejectReason;
+use crate::service::Service;
 use crate::views;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Diagnosis, health, worst_clock};
@@ -21,7 +21,7 @@ use cryptorun_core::types::time::{LogTime, Millis, WallTime};
 use cryptorun_platform::lock;
 use cryptorun_platform::metrics::Metrics;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex};
+use std::sync::Mutex;
 
 /// Registers the control plane metrics. Counters include only events after this call.
 pub fn export(service: &Service, metrics: &Metrics) {
@@ -55,7 +55,6 @@ pub fn export(service: &Service, metrics: &Metrics) {
 fn seconds(span: Millis) -> f64 {
     std::time::Duration::from_millis(span.0).as_secs_f64()
 }
-
 
 fn reviews(machine: &Machine, metrics: &Metrics) {
     for id in machine.scopes().keys() {
@@ -105,7 +104,8 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
         }
         if let Some(holder) = views::live_holder(machine, scope) {
             let stalled = holder.stalled.get(&scope.id);
-            let stalled_for = stalled.map_or(Millis::ZERO, |stall| machine.now().log.since(stall.since));
+            let stalled_for =
+                stalled.map_or(Millis::ZERO, |stall| machine.now().log.since(stall.since));
             metrics.no_progress_seconds.set([tier, group], seconds(stalled_for));
         }
         let sinks = views::sinks(machine, scope, wall);

@@ -11,9 +11,9 @@ mod incidents;
 mod no_quorum;
 mod reminder;
 
-use crate::service::Service;
 use crate::drivers::DeliveryError;
 use crate::log::{Proposal, read_machine};
+use crate::service::Service;
 use cryptorun_core::machine::notify::due::calls;
 use cryptorun_core::model::command::{Command, NotificationResult};
 use cryptorun_core::model::notify::{CallKey, Event, PendingDelivery};
@@ -157,5 +157,10 @@ async fn send(service: &Service, call: &PendingDelivery) -> Result<(), DeliveryE
         Some(NoticeSent::of(&call.notice, machine.cluster()?))
     });
     let notice = notice.ok_or_else(|| "the cluster is not initialized".to_owned())?;
-    every_node::deliver(service, &call.driver, &NoticeSent { audit: service.checkpoint(), ..notice }).await
+    every_node::deliver(
+        service,
+        &call.driver,
+        &NoticeSent { audit: service.checkpoint(), ..notice },
+    )
+    .await
 }

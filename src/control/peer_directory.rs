@@ -6,8 +6,8 @@
 
 use crate::log::{ReplicatedLog, read_machine};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::lock;
 use cryptorun_platform::framed::{FramedPeers, PeerTarget};
+use cryptorun_platform::lock;
 use cryptorun_raft::{Member, Members, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

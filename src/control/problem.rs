@@ -26,13 +26,13 @@ pub enum ApiError {
     NotAllowed { who: String, role: Role },
     /// Access is denied for a reason other than a missing role.
     #[error("{0}")]
-    Forbidden (String),
+    Forbidden(String),
     #[error("{0}")]
-    BadRequest (String),
+    BadRequest(String),
     #[error("{0}")]
     NotFound(String),
     #[error("{0}")]
-    Conflict (String),
+    Conflict(String),
     /// Only the leader serves this request, and another node is the leader.
     #[error("node {node} is the leader; send the request there")]
     NotLeader {
@@ -52,7 +52,7 @@ pub enum ApiError {
     NoLeader,
     /// The leader's disk is full. Nothing was changed.
     #[error("{0}; nothing was changed")]
-    NoSpace (String),
+    NoSpace(String),
     #[error("too many requests are waiting; nothing was changed")]
     Overloaded,
     /// The caller exceeded its rate limit. Nothing was changed.
@@ -65,11 +65,11 @@ pub enum ApiError {
     OutcomeUnknown,
     /// This node cannot serve the request yet, for example because no quorum confirmed the read.
     #[error("{0}")]
-    NotReady (String),
+    NotReady(String),
     #[error("this node is stopping; nothing was changed")]
     Stopping,
     #[error("{0}")]
-    Internal (String),
+    Internal(String),
 }
 
 impl From<Refusal> for ApiError {

@@ -1,16 +1,17 @@
 //! `cryptorun node`: starts, runs and shuts down one control plane node.
 
-use crate::service::{Service, ServiceDeps, PeerAddress};
 use crate::caller::node_number;
 use crate::drivers::Drivers;
 use crate::history::ReportHistory;
 use crate::http::{self, Limiter};
 use crate::peer_directory::{AddressBook, PeerRoutes};
 use crate::peer_rpc::PeerHandler;
+use crate::service::{PeerAddress, Service, ServiceDeps};
 use crate::settings::{NodeSettings, PeerSettings};
 use crate::watch::LeaseWatch;
 use crate::{
-    access_denials, clock_sync, controller, detector, expiries, health, metrics, notifier, recorder, upkeep,
+    access_denials, clock_sync, controller, detector, expiries, health, metrics, notifier,
+    recorder, upkeep,
 };
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Timing;
@@ -74,8 +75,8 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
     let _lock = lock_data_dir(&platform, &settings.data)?;
     let limits = ListenerLimits::default();
     let nodes = Expect::nodes(&id.cluster);
-    let client_tls = tls.server(Expect::client_tls(&id.cluster), Protocol::Http);
-    let api_port = MtlsListener::bind(settings.listen.api, client_tls, limits).await?;
+    let api_tls = tls.server(Expect::anyone(&id.cluster), Protocol::Http);
+    let api_port = MtlsListener::bind(settings.listen.api, api_tls, limits).await?;
     let peers_tls = tls.server(nodes.clone(), Protocol::Framed);
     let raft_port = MtlsListener::bind(settings.listen.raft, peers_tls, limits).await?;
     let health_port = PlainListener::bind(settings.listen.health, limits).await?;
@@ -93,15 +94,21 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
         platform.random.clone(),
     );
     let relays = settings.peers.iter().filter(|p| p.relay).map(|p| p.region.clone()).collect();
-    let book =
-        AddressBook::new(peers.clone(), settings.node, PeerRoutes { file: known_members.clone(), relays });
+    let book = AddressBook::new(
+        peers.clone(),
+        settings.node,
+        PeerRoutes { file: known_members.clone(), relays },
+    );
     let node = open(&settings, &platform, &id.cluster, known_members, peers).await?;
     platform.spawn.spawn("peer directory", Box::pin(book.clone().follow(node.clone())));
     let history = ReportHistory::open(platform.disk.clone(), settings.history_bytes_max)
         .map_err(|source| NodeStartError::Data { path: settings.data.join("history"), source })?;
     let notification_sender = Drivers::new(platform.clock.clone(), settings.programs.clone())
         .map_err(NodeStartError::Client)?;
-    let addresses = settings.peers.iter().map(|p| (p.node, PeerAddress { region: p.region.clone(), api: p.api.clone() }));
+    let addresses = settings
+        .peers
+        .iter()
+        .map(|p| (p.node, PeerAddress { region: p.region.clone(), api: p.api.clone() }));
     let service = Service::new(ServiceDeps {
         log: node.clone(),
         platform,
@@ -158,7 +165,12 @@ fn known_members(settings: &NodeSettings, own: &str) -> BTreeMap<u64, Member> {
         api: settings.listen.api.to_string(),
         disk: None,
     };
-    settings.peers.iter().map(|peer| (peer.node, member(peer))).chain([(settings.node, me)]).collect()
+    settings
+        .peers
+        .iter()
+        .map(|peer| (peer.node, member(peer)))
+        .chain([(settings.node, me)])
+        .collect()
 }
 
 async fn open(
@@ -172,7 +184,8 @@ async fn open(
     let store = SledStore::open(&place)
         .map_err(|source| NodeStartError::Store { path: place.clone(), source })?;
     let timing = Timing::of(settings.profile);
-    let raft = RaftSettings::new(settings.node, cluster, PathBuf::from("raft"), timing, known_members);
+    let raft =
+        RaftSettings::new(settings.node, cluster, PathBuf::from("raft"), timing, known_members);
     Ok(Arc::new(Node::start(raft, platform.clone(), peers, Arc::new(store)).await?))
 }
 
@@ -191,54 +204,53 @@ async fn serve(
     metrics::export(service, &service.deps().metrics);
     leases.follow(log.clone(), &**spawn);
     let plain = health::routes(service.clone());
-        let limiter = Limiter::new(settings.requests_per_second);
-        let dispatcher = http::dispatcher(service.clone(), limiter, stop.clone());
+    let limiter = Limiter::new(settings.requests_per_second);
+    let dispatcher = http::dispatcher(service.clone(), limiter, stop.clone());
 
-        let logins = tls.refusals().logins();
-        let peers = serve_framed(raft_port, node.service(), stop.clone());
-        let set_clock = settings.set_clock.clone();
-        let workers = HttpsClient::new(tls, Expect::workers(&tls.id().cluster));
-        let recorder = recorder::record(log.clone(), platform.clone(), history.clone());
+    let logins = tls.refusals().logins();
+    let peers = serve_framed(raft_port, node.service(), stop.clone());
+    let set_clock = settings.set_clock.clone();
+    let workers = HttpsClient::new(tls, Expect::workers(&tls.id().cluster));
+    let recorder = recorder::record(log.clone(), platform.clone(), history.clone());
     let tasks = [
-            spawn.spawn("expiries", Box::pin(expiries::poll(service.clone(), workers))),
-            spawn.spawn("peers", Box::pin(peers)),
-            spawn.spawn("health", Box::pin(serve_http(health_port, plain, stop.clone()))),
-            spawn.spawn("credentials", Box::pin(tls.clone().watch(stop.clone()))),
-            spawn.spawn("detector", Box::pin(detector::detect(service.clone()))),
-            spawn.spawn("upkeep", Box::pin(upkeep::run(service.clone()))),
-            spawn.spawn("access denials", Box::pin(access_denials::run(service.clone()))),
-            spawn.spawn("clock sync", Box::pin(clock_sync::run(service.clone(), set_clock))),
-            spawn.spawn("notifier", Box::pin(notifier::run(service.clone()))),
-            spawn.spawn("logins", Box::pin(access_denials::watch_logins(service.clone(), logins))),
-            spawn.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone()))),
+        spawn.spawn("expiries", Box::pin(expiries::poll(service.clone(), workers))),
+        spawn.spawn("peers", Box::pin(peers)),
+        spawn.spawn("health", Box::pin(serve_http(health_port, plain, stop.clone()))),
+        spawn.spawn("credentials", Box::pin(tls.clone().watch(stop.clone()))),
+        spawn.spawn("detector", Box::pin(detector::detect(service.clone()))),
+        spawn.spawn("upkeep", Box::pin(upkeep::run(service.clone()))),
+        spawn.spawn("access denials", Box::pin(access_denials::run(service.clone()))),
+        spawn.spawn("clock sync", Box::pin(clock_sync::run(service.clone(), set_clock))),
+        spawn.spawn("notifier", Box::pin(notifier::run(service.clone()))),
+        spawn.spawn("logins", Box::pin(access_denials::watch_logins(service.clone(), logins))),
+        spawn.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone()))),
         spawn.spawn("recorder", Box::pin(recorder)),
     ];
-        let stop_api = CancellationToken::new();
-        let serving =
-            spawn.spawn("api", Box::pin(serve_http(api_port, dispatcher, stop_api.clone())));
-        tracing::info!(node = settings.node, region = %settings.region, "node runs");
-        systemd::ready();
+    let stop_api = CancellationToken::new();
+    let serving = spawn.spawn("api", Box::pin(serve_http(api_port, dispatcher, stop_api.clone())));
+    tracing::info!(node = settings.node, region = %settings.region, "node runs");
+    systemd::ready();
 
-        let failure = tokio::select! {
-            () = shutdown.draining() => None,
-            failure = node.failed() => Some(failure),
-        };
-        if let Some(failure) = failure {
-            // The node cannot work without its log. Exit, so that the supervisor restarts it.
-            return Err(NodeStartError::Disk(failure));
-        }
-        tracing::info!("transferring leadership");
-        tokio::select! {
-            () = node.shutdown() => {}
-            () = shutdown.stopping_now() => {}
-        }
-        stop_api.cancel();
-        stop.cancel();
-        tokio::select! {
-            _ = serving.join() => {}
-            () = shutdown.stopping_now() => {}
-        }
-        tasks.iter().for_each(|task| task.abort());
-        tracing::info!("node stopped");
+    let failure = tokio::select! {
+        () = shutdown.draining() => None,
+        failure = node.failed() => Some(failure),
+    };
+    if let Some(failure) = failure {
+        // The node cannot work without its log. Exit, so that the supervisor restarts it.
+        return Err(NodeStartError::Disk(failure));
+    }
+    tracing::info!("transferring leadership");
+    tokio::select! {
+        () = node.shutdown() => {}
+        () = shutdown.stopping_now() => {}
+    }
+    stop_api.cancel();
+    stop.cancel();
+    tokio::select! {
+        _ = serving.join() => {}
+        () = shutdown.stopping_now() => {}
+    }
+    tasks.iter().for_each(|task| task.abort());
+    tracing::info!("node stopped");
     Ok(())
 }

@@ -45,9 +45,9 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::link_stats::INBOUND_PROBE_AGE_MAX;
 use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::types::time::{Profile, WallTime};
-use cryptorun_platform::lock;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::lock;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::tls::TlsStore;
 use std::collections::BTreeMap;
@@ -170,9 +170,7 @@ impl Service {
         let leadership = *self.deps.log.leadership().borrow();
         match leadership.leader {
             _ if leadership.may_propose => Ok(()),
-            Some(leader) if leader != self.deps.log.node() => {
-                Err(self.redirect_to_leader(leader))
-            }
+            Some(leader) if leader != self.deps.log.node() => Err(self.redirect_to_leader(leader)),
             _ => Err(ApiError::NoLeader),
         }
     }
@@ -185,18 +183,12 @@ pub(crate) fn resolve_region(machine: &Machine, typed: &str) -> ApiResult<Region
 }
 
 /// Resolves a scope by tier and group. The error lists the known scopes.
-pub(crate) fn resolve_scope(
-    machine: &Machine,
-    tier: Tier,
-    group: &str,
-) -> ApiResult<ScopeId> {
+pub(crate) fn resolve_scope(machine: &Machine, tier: Tier, group: &str) -> ApiResult<ScopeId> {
     let id = ScopeId::new(tier, group);
     if let Ok(named) = id.resolve(machine.scopes().keys()) {
         return Ok(named);
     }
     machine.cluster().ok_or_else(ApiError::no_local_state)?;
     let known: Vec<String> = machine.scopes().keys().map(ToString::to_string).collect();
-    Err(Refusal::NoScope { scope: id, known: known.join(", ") }
-        .into())
+    Err(Refusal::NoScope { scope: id, known: known.join(", ") }.into())
 }
-

@@ -7,9 +7,9 @@
 //! All problems in a file are reported together, each with its key and an example.
 
 mod cluster;
+mod config_show;
 mod node;
 mod notify;
-mod config_show;
 mod sources;
 mod sources_effects;
 mod writer;

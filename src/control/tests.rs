@@ -14,7 +14,7 @@ mod recorded_day;
 mod region_failover;
 mod roles;
 mod routes;
+mod scenario;
 mod sessions;
 mod solo_log;
-mod scenario;
 pub(crate) mod world;

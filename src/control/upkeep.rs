@@ -47,7 +47,6 @@ pub async fn run(service: Service) {
     }
 }
 
-
 impl LeaderState {
     async fn finish_stale_membership_change(&mut self, service: &Service, now: Millis) {
         if !service.log().is_joint_consensus() {

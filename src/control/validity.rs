@@ -11,9 +11,9 @@ use crate::views::holder_session;
 use cryptorun_core::model::scope::Scope;
 use cryptorun_core::types::time::{LogTime, Millis};
 use cryptorun_core::wire::ValidLease;
-use cryptorun_platform::lock;
 use cryptorun_platform::clock::{BootTime, Clock};
-use std::sync::{Mutex};
+use cryptorun_platform::lock;
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// How long a reading of the leader's time is reused for all watchers before it is requested again.
@@ -47,8 +47,7 @@ impl LogClock {
             },
         };
         if let Some(time) = time {
-            *lock(&self.reading) =
-                Some((time, requested_at));
+            *lock(&self.reading) = Some((time, requested_at));
         }
     }
 

@@ -13,9 +13,9 @@ pub use scopes::{
     sinks_of,
 };
 
-use crate::service::can_approve_rule;
 use crate::caller::Caller;
 use crate::log::{ReadInfo, Voters};
+use crate::service::can_approve_rule;
 use cryptorun_core::controller::incident::{ActiveIncident, LocalView, incidents};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose, health};
@@ -92,7 +92,12 @@ pub fn status(
 }
 
 /// Builds the response to `GET /v1/scopes`.
-pub fn scope_statuses(state: (&Machine, u64), wall: WallTime, caller: &Caller, cache: &CandidateCache) -> Vec<ScopeStatus> {
+pub fn scope_statuses(
+    state: (&Machine, u64),
+    wall: WallTime,
+    caller: &Caller,
+    cache: &CandidateCache,
+) -> Vec<ScopeStatus> {
     let scopes = state.0.scopes().values();
     scopes.map(|scope| scope_status(state, scope, wall, caller.operator(), cache)).collect()
 }
@@ -220,7 +225,8 @@ fn approvers(machine: &Machine, promotion: &Promotion) -> Vec<String> {
 pub fn regions(machine: &Machine) -> Vec<RegionStatus> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let regions = cluster.config.regions.iter();
-    regions.map(|(name, config)| {
+    regions
+        .map(|(name, config)| {
             let record = machine.regions().get(name);
             let reported_at = record.and_then(|record| record.reported_at);
             let (health, inputs) = health(machine, name);

@@ -57,7 +57,6 @@ pub enum WatchStart {
     Gone(u64, Vec<LeaseState>),
 }
 
-
 impl LeaseWatch {
     /// Spawns a task that tracks lease changes until the log stops.
     pub fn follow(&self, log: Arc<dyn ReplicatedLog>, spawn: &dyn Spawn) {

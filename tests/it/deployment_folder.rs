@@ -29,7 +29,8 @@ impl DeploymentFolder {
             site.edit("deploy.yaml", &format!("host{host}.example.com"), &address);
         }
         // `doctor` must never reach a real venue.
-        let venue = format!("{{ ws: 'ws://127.0.0.1:{port}/v2', rest: 'http://127.0.0.1:{port}' }}");
+        let venue =
+            format!("{{ ws: 'ws://127.0.0.1:{port}/v2', rest: 'http://127.0.0.1:{port}' }}");
         site.append("deploy.yaml", &format!("worker: {{ venues: {{ kraken: {venue} }} }}\n"));
         site
     }

@@ -4,6 +4,7 @@
 
 mod bad_input;
 mod deploy;
+mod deployment_folder;
 mod given_files;
 mod layers;
 mod manual;
@@ -11,8 +12,7 @@ mod pki;
 mod printed_commands;
 mod program;
 mod proxy;
+mod settings_formats;
 mod setup_mistakes;
 mod shipped_files;
-mod deployment_folder;
 mod version;
-mod settings_formats;

@@ -49,8 +49,7 @@ fn invalid_spiffe_id_is_a_usage_error() {
 }
 
 /// Returns the contents of each file in a folder, by name.
-fn folder_contents(
-    folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
+fn folder_contents(folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
     let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
     entries.map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap())).collect()
 }
@@ -86,7 +85,11 @@ fn no_command_overwrites_an_existing_file() {
 fn check_reports_a_revoked_certificate() {
     let pki = PkiFolder::with_user();
     run(&["pki", "revoke", &pki.at("ca"), &pki.at("ana/cert.pem")]);
-    assert_eq!(run(&["pki", "check", &pki.at("ana")]).code, 0, "the folder has no revocation list yet");
+    assert_eq!(
+        run(&["pki", "check", &pki.at("ana")]).code,
+        0,
+        "the folder has no revocation list yet"
+    );
     std::fs::copy(pki.at("ca/crl.pem"), pki.at("ana/crl.pem")).unwrap();
     let checked = run(&["pki", "check", &pki.at("ana")]);
     assert_eq!(checked.code, 1);

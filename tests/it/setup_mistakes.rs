@@ -43,8 +43,12 @@ fn mistakes_in_settings_are_named() {
     ] {
         assert_detected(CHECK, code, cause, |site| site.append(file, line));
     }
-    for (host, cause) in [("host2.example.com", "is a placeholder"), ("https://b.test", "without a scheme")] {
-        assert_detected(CHECK, 1, cause, |site| site.edit("deploy.yaml", &format!("{}2", site.network), host));
+    for (host, cause) in
+        [("host2.example.com", "is a placeholder"), ("https://b.test", "without a scheme")]
+    {
+        assert_detected(CHECK, 1, cause, |site| {
+            site.edit("deploy.yaml", &format!("{}2", site.network), host)
+        });
     }
     assert_edit_detected("deploy.yaml", "ben: approver", "ben: reader", "needs 2");
     assert_edit_detected("deploy.yaml", "[kraken]", "[krakn]", "krakn");
@@ -55,7 +59,9 @@ fn mistakes_in_settings_are_named() {
     assert_edit_detected(NODE, "node: 1", "node: 7", "us-east-1 is node 7 here and node 1");
     assert_edit_detected(WORKER, ":7411", ":7401", "also uses port 7401");
     assert_edit_detected(WORKER, "cryptorun/worker", "cryptorun/node", "uses the same folder");
-    assert_detected(DOCTOR, 1, "is not a folder", |site| site.edit(NODE, "/var/lib/cryptorun/node", "ca.pem"));
+    assert_detected(DOCTOR, 1, "is not a folder", |site| {
+        site.edit(NODE, "/var/lib/cryptorun/node", "ca.pem")
+    });
     assert_detected(DOCTOR, 1, "Raft port of us-west-2", |_| {});
 }
 
@@ -68,9 +74,13 @@ fn mistakes_in_certificates_are_named() {
     ] {
         assert_detected(CHECK, 1, cause, |site| copy_certificate_to_node(site, folder));
     }
-    assert_detected(CHECK, 1, "node/key.pem", |site| site.copy(&east("worker/key.pem"), &east("node/key.pem")));
+    assert_detected(CHECK, 1, "node/key.pem", |site| {
+        site.copy(&east("worker/key.pem"), &east("node/key.pem"))
+    });
     for (command, code) in [(CHECK, 0), (DOCTOR, 1)] {
-        assert_detected(command, code, "tls.cert: cannot read", |site| site.edit(NODE, "node/cert.pem", "node.pem"));
+        assert_detected(command, code, "tls.cert: cannot read", |site| {
+            site.edit(NODE, "node/cert.pem", "node.pem")
+        });
     }
     assert_detected(CHECK, 1, "ca.pem", |site| {
         site.run_ok("pki init other --cluster prod");

@@ -28,10 +28,10 @@ impl Alertmanager {
             Some((name, port)) => (name, port.parse().ok()),
             None => (host, Some(default_port)),
         };
-        let is_name =
-            host_name(name).is_ok() && (!name.contains(':') || name.starts_with('['));
+        let is_name = host_name(name).is_ok() && (!name.contains(':') || name.starts_with('['));
         let port = port.filter(|_| is_name && !path.contains(['?', '#', ' ']));
-        let port: u16 = port.ok_or(InvalidAddress("must be a host name, `host:port`, or a URL without a login"))?;
+        let port: u16 = port
+            .ok_or(InvalidAddress("must be a host name, `host:port`, or a URL without a login"))?;
         let path_prefix = path.trim_end_matches('/').trim_end_matches("/api/v2/alerts").to_owned();
         Ok(Self { scheme: scheme.to_owned(), target: format!("{name}:{port}"), path_prefix })
     }

@@ -86,7 +86,9 @@ impl<'a> Bundles<'a> {
         }
         for (service, region) in deployment.candidates() {
             let folder = bundles.candidate_folder(&service, region);
-            bundles.identities.push(Identity::of_client(id(Class::Service, region, &service)?, folder));
+            bundles
+                .identities
+                .push(Identity::of_client(id(Class::Service, region, &service)?, folder));
         }
         Ok(bundles)
     }
@@ -136,17 +138,14 @@ impl<'a> Bundles<'a> {
     /// Writes all bundle files except the certificates.
     pub fn write(&mut self, rendered: &RenderedSettings) -> Result<(), DeployError> {
         let deployment = self.deployment;
-        self.write_public(
-            self.out.join(".gitignore"),
-            "# This folder holds private keys.\n*\n")?;
+        self.write_public(self.out.join(".gitignore"), "# This folder holds private keys.\n*\n")?;
         self.write_if_changed(self.out.join("cluster.yaml"), &rendered.cluster, 0o600)?;
         self.copy_data_sources(self.out)?;
         for (host, processes) in deployment.hosts.iter().zip(&rendered.hosts) {
             let folder = self.host_folder(&host.region);
             self.write_if_changed(folder.join("install"), INSTALL_SCRIPT, 0o755)?;
             self.copy_data_sources(&folder)?;
-            for (ProcessSettings { role, yaml, data }, unit) in
-                processes.iter().zip(SYSTEMD_UNITS)
+            for (ProcessSettings { role, yaml, data }, unit) in processes.iter().zip(SYSTEMD_UNITS)
             {
                 self.write_public(folder.join(format!("{role}.yaml")), yaml)?;
                 let unit = match data == &Path::new(DATA_FOLDER).join(role) {
@@ -158,9 +157,7 @@ impl<'a> Bundles<'a> {
                         unit.replace("\n[Service]", &mounted)
                     }
                 };
-                self.write_public(
-                    folder.join(format!("cryptorun-{role}.service")),
-                    &unit)?;
+                self.write_public(folder.join(format!("cryptorun-{role}.service")), &unit)?;
             }
         }
         for user in deployment.users.iter().filter(|user| user.name != PROMETHEUS) {
@@ -207,7 +204,10 @@ impl<'a> Bundles<'a> {
         steps.retain(|(path, _)| has_changed(path));
         let width = steps.iter().map(|(path, _)| path.as_os_str().len()).max();
         let Some(width) = width else { return format!("{} is up to date\n", self.out.display()) };
-        steps.iter().map(|(path, step)| format!("{:width$}  {step}\n", path.to_string_lossy())).collect()
+        steps
+            .iter()
+            .map(|(path, step)| format!("{:width$}  {step}\n", path.to_string_lossy()))
+            .collect()
     }
 
     /// Writes a client's context, with the node of `region` as its first endpoint.

@@ -167,7 +167,8 @@ impl Signer {
                 .map(|it| (it.cert_pem, Some(it.key_pem)))?,
         };
         // Record the certificate before handing it out, so that a later run can always revoke it.
-        let name = format!("{}-{}.pem", identity.id.id, &Hash::of(cert.as_bytes()).to_string()[..16]);
+        let name =
+            format!("{}-{}.pem", identity.id.id, &Hash::of(cert.as_bytes()).to_string()[..16]);
         bundles.write_public(self.folder.join("issued").join(name), &cert)?;
         if let Some(key) = key {
             bundles.write_if_changed(identity.folder.join("key.pem"), &key, 0o600)?;
@@ -236,9 +237,7 @@ fn write_signing_request(
         let pem = pki::request(&identity.id, &hosts)?.key_pem;
         bundles.write_if_changed(key.clone(), &pem, 0o600)?;
     }
-    bundles.write_public(
-        request.clone(),
-        &pki::request_with_key(&key, &identity.id, &hosts)?)?;
+    bundles.write_public(request.clone(), &pki::request_with_key(&key, &identity.id, &hosts)?)?;
     Ok(request)
 }
 

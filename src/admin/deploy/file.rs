@@ -92,7 +92,9 @@ impl Deployment {
             let defaults = [("mode", raw_value(r, "mode")), ("people", raw_value(r, "approvals"))];
             let cluster_keys = CLUSTER_KEYS.map(|key| (key, raw_value(r, key)));
             let parse = |text: &String| {
-                let refuse = |error: InvalidAddress| r.problem("alertmanager", error.0, "alerts.internal:9093");
+                let refuse = |error: InvalidAddress| {
+                    r.problem("alertmanager", error.0, "alerts.internal:9093")
+                };
                 Alertmanager::parse(text).map_err(refuse).ok()
             };
             let alertmanagers = r.strings("alertmanager").iter().filter_map(parse).collect();

@@ -51,7 +51,8 @@ pub fn render(
         let (common, own) = (&deployment.overrides, &host.overrides);
         let node = merged(node(deployment, state, host), [&common.node, &own.node]);
         let worker = merged(worker(deployment, host), [&common.worker, &own.worker]);
-        let node_data = node_of(reader(path, &node), path).map_err(|it| prefix_problem_keys("node", it))?.data;
+        let node_data =
+            node_of(reader(path, &node), path).map_err(|it| prefix_problem_keys("node", it))?.data;
         let parsed = read_worker_from(reader(path, &worker), path);
         let worker_data = parsed.map_err(|it| prefix_problem_keys("worker", it))?.data;
         Ok([
@@ -97,9 +98,11 @@ fn cluster(deployment: &Deployment, state: &RenderState) -> Mapping {
     let hosts = deployment.hosts.iter();
     let hot = hosts.map(|host| (format!("hot/{}", host.region).into(), Mapping::new().into()));
     let scopes = deployment.scopes.iter();
-    let scopes = scopes.map(|(name, own)| (name.clone().into(), scope(deployment, state, name, own).into()));
+    let scopes =
+        scopes.map(|(name, own)| (name.clone().into(), scope(deployment, state, name, own).into()));
     let venue = |map: &Value| Mapping::from_iter([("map".into(), map.clone())]).into();
-    let maps: Mapping = deployment.symbol_maps.iter().map(|(name, map)| (name.clone(), venue(map))).collect();
+    let maps: Mapping =
+        deployment.symbol_maps.iter().map(|(name, map)| (name.clone(), venue(map))).collect();
     let mut keys = ordered_mapping([
         ("cluster", json!(deployment.cluster)),
         ("profile", json!(deployment.profile)),

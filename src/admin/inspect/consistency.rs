@@ -22,7 +22,8 @@ pub(super) fn check(settings: &Settings) -> Vec<Finding> {
         findings.extend(check_loopback_listeners(file, listeners, is_remote));
     }
     for (file, worker) in &settings.workers {
-        findings.extend(cluster.into_iter().flat_map(|it| check_worker(it, file, worker, settings)));
+        findings
+            .extend(cluster.into_iter().flat_map(|it| check_worker(it, file, worker, settings)));
         let is_remote =
             worker.peers.is_empty() && worker.control.iter().any(|node| !is_loopback(node));
         let listeners = [("api", worker.listen.api), ("data", worker.listen.data)];
@@ -46,11 +47,7 @@ pub(super) fn unknown_scopes(
         .collect()
 }
 
-fn check_node(
-    cluster: &ClusterConfig,
-    file: &Path,
-    node: &NodeSettings,
-) -> Vec<Finding> {
+fn check_node(cluster: &ClusterConfig, file: &Path, node: &NodeSettings) -> Vec<Finding> {
     let (probe, mut findings) = (probe(file), Vec::new());
     let own = [(node.node, &node.region)].into_iter();
     for (number, region) in own.chain(node.peers.iter().map(|peer| (peer.node, &peer.region))) {

@@ -80,7 +80,8 @@ fn connection(cluster: &PolledCluster) -> Markup {
 
 /// Returns the label for a view that no quorum has confirmed recently.
 fn staleness(cluster: &PolledCluster) -> Option<Markup> {
-    let node = cluster.displayed_node().filter(|_| cluster.connection() != Connection::Confirmed)?;
+    let node =
+        cluster.displayed_node().filter(|_| cluster.connection() != Connection::Confirmed)?;
     let at = &node.reading.value.as_ref()?.status.at;
     let cause = format!("This is the last state that {} knew.", at.via);
     Some(stale_label(node.reading.age() + at.age.to_duration(), &cause))

@@ -39,10 +39,7 @@ fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
     let (problems, steps) = (problems(snapshot, trends), next_steps(snapshot));
     let open = &snapshot.status.incidents;
     let worst = problems.iter().map(|(severity, _)| *severity).filter(|_| open.is_empty());
-    let worst = worst
-        .chain(open.iter().map(incidents::incident_severity))
-        .max()
-        .unwrap_or(Good);
+    let worst = worst.chain(open.iter().map(incidents::incident_severity)).max().unwrap_or(Good);
     let (severity, title) = match mine.len() + snapshot.rules.len() {
         0 if worst >= Warn => (worst, "Needs attention".to_owned()),
         0 if !steps.is_empty() || !others.is_empty() => {
@@ -85,23 +82,20 @@ fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
 }
 
 fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, Markup)> {
-    let finding =
-        |severity, label: &str, text: String| (severity, html! { (badge(severity, label)) span { (text) } });
+    let finding = |severity, label: &str, text: String| {
+        (severity, html! { (badge(severity, label)) span { (text) } })
+    };
     let mut found = Vec::new();
     for diagnosis in status::visible_diagnoses(&snapshot.status) {
         let title = status::title(diagnosis);
-        let severity =
-            if title.tone == Tone::Plain { Neutral } else { title.tone.into() };
+        let severity = if title.tone == Tone::Plain { Neutral } else { title.tone.into() };
         let circumstances = status::circumstances(diagnosis, snapshot.status.at.wall);
         found.push(finding(severity, &title.text, circumstances));
     }
     let past_target = status::missed_targets(&snapshot.status);
     if !past_target.is_empty() {
         let items = html! { @for it in past_target { span.item { (it) } " " } };
-        found.push((
-            Warn,
-            html! { (badge(Warn, "outside target")) span { (items) } },
-        ));
+        found.push((Warn, html! { (badge(Warn, "outside target")) span { (items) } }));
     }
     let levels = trends.reading.value.iter().flat_map(|all| all.iter());
     let missed: Vec<&SloStatus> = levels.filter(|it| it.verdict().tone != Tone::Plain).collect();

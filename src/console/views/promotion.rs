@@ -112,38 +112,21 @@ fn details(status: &PromotionStatus, snapshot: &NodeSnapshot) -> Markup {
 
 fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
     let it = &status.promotion;
-    let mut events = vec![(
-        it.opened.wall,
-        Good,
-        "requested",
-        format!("by {}: {}", it.requester, reason(it)),
-    )];
+    let mut events =
+        vec![(it.opened.wall, Good, "requested", format!("by {}: {}", it.requester, reason(it)))];
     for (user, approval) in &it.approvals {
         let reason =
             approval.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        events.push((
-            approval.at.wall,
-            Good,
-            "approved",
-            format!("by {user}{reason}"),
-        ));
+        events.push((approval.at.wall, Good, "approved", format!("by {user}{reason}")));
     }
     for receipt in
         status.rung.iter().filter(|receipt| it.agreed.is_none_or(|at| receipt.at.wall < at.wall))
     {
         events.push(match &receipt.failed {
-            None => (
-                receipt.at.wall,
-                Good,
-                "notified",
-                receipt.call.driver.to_string(),
-            ),
-            Some(cause) => (
-                receipt.at.wall,
-                Warn,
-                "not notified",
-                format!("{}: {cause}", receipt.call.driver),
-            ),
+            None => (receipt.at.wall, Good, "notified", receipt.call.driver.to_string()),
+            Some(cause) => {
+                (receipt.at.wall, Warn, "not notified", format!("{}: {cause}", receipt.call.driver))
+            }
         });
     }
     events.sort_by_key(|(at, ..)| *at);
@@ -170,7 +153,13 @@ fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
         html! { (charts::bar(from.since(first).0, to.since(from).0, last.since(first).0)) span { (to.since(from)) } }
     });
     let note = html! { (label) @if record.attempt > 1 { " (try " (record.attempt) ")" } @if !note.is_empty() { ": " (note) } };
-    entry(record.started.or(record.ended).map(|at| at.wall), severity, record.step.as_str(), note, bar)
+    entry(
+        record.started.or(record.ended).map(|at| at.wall),
+        severity,
+        record.step.as_str(),
+        note,
+        bar,
+    )
 }
 
 fn entry(

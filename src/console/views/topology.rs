@@ -1,7 +1,7 @@
 //! The diagram of regions and the links between them.
 
-use super::widgets::DisplaySeverity::{Bad, Busy, Good, Neutral, Warn};
 use super::widgets::DisplaySeverity;
+use super::widgets::DisplaySeverity::{Bad, Busy, Good, Neutral, Warn};
 use crate::monitor::NodeSnapshot;
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::types::link_stats::Reach;
@@ -60,17 +60,11 @@ fn centre(place: usize, count: usize) -> (i32, i32) {
 
 fn state(snapshot: &NodeSnapshot, region: &RegionStatus) -> (DisplaySeverity, String) {
     let diagnosed = snapshot.status.diagnoses.iter().find_map(|it| match &it.class {
-        Class::Drained { region: of } if *of == region.region => {
-            Some((Neutral, "drained"))
+        Class::Drained { region: of } if *of == region.region => Some((Neutral, "drained")),
+        Class::RegionLost { region: of } if *of == region.region => {
+            Some(if it.confirmed { (Bad, "LOST") } else { (Warn, "silent") })
         }
-        Class::RegionLost { region: of } if *of == region.region => Some(if it.confirmed {
-            (Bad, "LOST")
-        } else {
-            (Warn, "silent")
-        }),
-        Class::WorkerDown { region: of } if *of == region.region => {
-            Some((Bad, "worker down"))
-        }
+        Class::WorkerDown { region: of } if *of == region.region => Some((Bad, "worker down")),
         _ => None,
     });
     let (severity, text) = match (diagnosed, region.link) {
@@ -78,9 +72,7 @@ fn state(snapshot: &NodeSnapshot, region: &RegionStatus) -> (DisplaySeverity, St
         (Some(diagnosed), _) => diagnosed,
         (None, Link::Isolated { .. }) => (Bad, "cut off"),
         (None, Link::Reconciling { .. }) => (Busy, "catching up"),
-        (None, Link::Connected) if region.health >= HEALTHY_MIN => {
-            (Good, "healthy")
-        }
+        (None, Link::Connected) if region.health >= HEALTHY_MIN => (Good, "healthy"),
         (None, Link::Connected) => {
             return (Warn, format!("health {} %", region.health / 10));
         }

@@ -1,8 +1,8 @@
 //! Probes of the control path: this node pings every other node once a second.
 
-use crate::service::Service;
 use crate::clock_sync::is_clock_wrong;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
+use crate::service::Service;
 use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};
 use cryptorun_core::types::link_stats::{Path, PathMonitor};
 use cryptorun_core::types::region::RegionName;
@@ -36,11 +36,13 @@ impl Probes {
             configured.map(|region| region.node).filter(|node| *node != me).collect()
         });
         self.0.retain(|node, _| others.contains(node));
-        let is_diagnosed = service.read_machine(|machine, _| is_clock_wrong(machine, service.region()));
+        let is_diagnosed =
+            service.read_machine(|machine, _| is_clock_wrong(machine, service.region()));
         let others = &others;
         let asking = others.iter().map(|node| async move {
             let sent = (clock.boot(), clock.wall());
-            let answer = peer_rpc::ask(service.log(), *node, &PeerRequest::Ping, PROBE_TIMEOUT).await;
+            let answer =
+                peer_rpc::ask(service.log(), *node, &PeerRequest::Ping, PROBE_TIMEOUT).await;
             if let Ok(PeerReply::Pong { wall, .. }) = &answer {
                 service.log().clock().record(*node, *wall, clock.boot() - sent.0);
                 service.log().clock().set_peers(others, is_diagnosed);

@@ -3,8 +3,8 @@
 //! A timer fires four times a second. It is late by as long as the process did not run, for example because it was
 //! frozen or starved of CPU, or the host was suspended.
 
-use cryptorun_platform::lock;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::lock;
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

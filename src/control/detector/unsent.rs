@@ -3,9 +3,9 @@
 //! This lets `simulate` show the isolated side's view on every node. No decision depends on these reports. Only the
 //! newest [`MAX_BUFFERED`] are kept, and after a restart they exist only in this node's own history.
 
-use crate::service::Service;
 use crate::history::OwnReport;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
+use crate::service::Service;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

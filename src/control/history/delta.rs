@@ -59,7 +59,8 @@ pub(super) struct DeltaBase {
 impl DeltaBase {
     /// Encodes the next line and updates the base.
     pub fn write(&mut self, line: &HistoryLine) -> serde_json::Result<Vec<u8>> {
-        let delta_line = |report_changes, changes| DeltaLine { at: line.at, report_changes, changes };
+        let delta_line =
+            |report_changes, changes| DeltaLine { at: line.at, report_changes, changes };
         match &line.what {
             LineBody::Report(own) => {
                 let now = serde_json::to_value(own)?;
@@ -173,7 +174,11 @@ impl<K: Ord + Clone> RecordBases<K> {
     }
 
     /// Removes the records that have a base, and returns their deltas.
-    fn extract_deltas<T: Serialize>(&mut self, records: &mut Vec<T>, key: fn(&T) -> &K) -> Deltas<K> {
+    fn extract_deltas<T: Serialize>(
+        &mut self,
+        records: &mut Vec<T>,
+        key: fn(&T) -> &K,
+    ) -> Deltas<K> {
         let mut deltas = BTreeMap::new();
         records.retain(|record| {
             let key = key(record);
@@ -215,7 +220,6 @@ mod tests {
         let own = OwnReport { region: "us-east-1".into(), report, committed: Some(at) };
         HistoryLine { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
     }
-
 
     fn records(at: u64, whole: bool, regions: &[&str]) -> HistoryLine {
         let regions = regions.iter().map(|name| region_record(name, at)).collect();

@@ -2,8 +2,8 @@
 
 use super::extract::parse_optional_time;
 use super::{ApiCall, Json, JsonResult};
-use crate::service::AuditQuery;
 use crate::problem::{ApiError, ApiResult};
+use crate::service::AuditQuery;
 use cryptorun_core::model::audit::{AuditFilter, Proof, Signed};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use serde::Deserialize;

@@ -1,7 +1,9 @@
 //! HTTP handlers for cluster status, membership, backup and restore.
 
 use super::{ApiCall, Json, JsonResult};
-use cryptorun_core::wire::{Accepted, Backup, ClusterStatus, Credentials, NodeCredentials, NodeSeen, NodeStatus};
+use cryptorun_core::wire::{
+    Accepted, Backup, ClusterStatus, Credentials, NodeCredentials, NodeSeen, NodeStatus,
+};
 use serde::Deserialize;
 
 pub(super) async fn status(call: ApiCall) -> JsonResult<ClusterStatus> {

@@ -1,9 +1,9 @@
 //! Parses a request's caller, idempotency key, path, query and body.
 
 use super::{BODY_BYTES_MAX, HttpState};
-use crate::service::{Service, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
+use crate::service::{ReadQuery, Service};
 use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
 use axum::extract::rejection::PathRejection;
@@ -37,7 +37,13 @@ impl FromRequest<HttpState> for ApiCall {
         let unchecked = || ApiError::internal("the route has no authorization check");
         let caller = head.extensions.remove::<Caller>().ok_or_else(unchecked)?;
         let parameter = Path::from_request_parts(&mut head, web).await;
-        Ok(Self { service: web.service.clone(), caller, head, parameter, body: read_body(body).await? })
+        Ok(Self {
+            service: web.service.clone(),
+            caller,
+            head,
+            parameter,
+            body: read_body(body).await?,
+        })
     }
 }
 
@@ -79,7 +85,10 @@ impl ApiCall {
     }
 
     fn parameter(&self) -> ApiResult<&str> {
-        self.parameter.as_ref().map(|text| text.as_str()).map_err(|error| ApiError::bad_request(error.body_text()))
+        self.parameter
+            .as_ref()
+            .map(|text| text.as_str())
+            .map_err(|error| ApiError::bad_request(error.body_text()))
     }
 }
 

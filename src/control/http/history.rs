@@ -2,7 +2,7 @@
 
 use super::extract::{ScopeQuery, parse_optional_time};
 use super::{ApiCall, Json, JsonResult};
-use crate::problem::{ApiError};
+use crate::problem::ApiError;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Incident, Refusals, Simulation};
 use serde::Deserialize;

@@ -1,6 +1,6 @@
 //! JSON responses that use `serde_json::to_vec`. Another writer type would compile every serializer a second time.
 
-use crate::problem::{ApiResult};
+use crate::problem::ApiResult;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;

@@ -8,8 +8,8 @@
 
 use super::sessions::event_stream;
 use super::{ApiCall, HttpState};
-use crate::service::Service;
 use crate::problem::{ApiError, ApiResult};
+use crate::service::Service;
 use crate::watch::{LeaseWatch, WatchStart};
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -46,7 +46,9 @@ pub(super) async fn watch(State(web): State<HttpState>, call: ApiCall) -> ApiRes
     }
     refresh_clock(&service).await;
     let (first, from) = match service.deps().leases.start(watch_from) {
-        WatchStart::Gone(index, state) => return gone_response(&lease_event(&service, opened, index, state)),
+        WatchStart::Gone(index, state) => {
+            return gone_response(&lease_event(&service, opened, index, state));
+        }
         WatchStart::Fresh(index, state) => (Some(("state", index, state)), index),
         WatchStart::Changes(_) => (None, watch_from.unwrap_or(0)),
     };
@@ -110,7 +112,8 @@ async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Que
 
 /// Returns half the renewal interval, so that a live lease's validity is extended well before it ends.
 fn progress_interval(service: &Service) -> Duration {
-    let every = service.read_machine(|machine, _| machine.timing().map(|timing| timing.renew_every));
+    let every =
+        service.read_machine(|machine, _| machine.timing().map(|timing| timing.renew_every));
     every.map_or(DEFAULT_PROGRESS_INTERVAL, |every| every.to_duration() / 2)
 }
 
@@ -132,15 +135,19 @@ async fn refresh_clock(service: &Service) {
     deps.leases.clock().refresh(service.log(), &*deps.platform.clock).await;
 }
 
-fn lease_event(service: &Service, opened: BootTime, index: u64, leases: Vec<LeaseState>) -> LeaseEvent {
+fn lease_event(
+    service: &Service,
+    opened: BootTime,
+    index: u64,
+    leases: Vec<LeaseState>,
+) -> LeaseEvent {
     let now = service.boot_time();
     let valid = service.deps().leases.clock().valid_leases(service.log(), now);
     LeaseEvent { index, leases, valid, elapsed_ms: Millis::from(now - opened).0 }
 }
 
 fn gone_response(event: &LeaseEvent) -> ApiResult<Response> {
-    let lease_event =
-        serde_json::to_string(event).map_err(ApiError::internal)?;
+    let lease_event = serde_json::to_string(event).map_err(ApiError::internal)?;
     let body = format!("event: state\nid: {}\ndata: {lease_event}\n\n", event.index);
     Ok((StatusCode::GONE, [(header::CONTENT_TYPE, "text/event-stream")], body).into_response())
 }

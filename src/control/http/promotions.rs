@@ -2,7 +2,7 @@
 
 use super::extract::ScopeQuery;
 use super::{ApiCall, Json, JsonResult};
-use crate::problem::{ApiResult};
+use crate::problem::ApiResult;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::model::command::Outcome;

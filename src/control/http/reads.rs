@@ -2,9 +2,9 @@
 
 use super::extract::ScopeQuery;
 use super::{ApiCall, HttpState, Json, JsonResult};
-use crate::service::{ReadQuery, StatusInputs};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
+use crate::service::{ReadQuery, StatusInputs};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::header;
@@ -14,10 +14,10 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Explanation, RegionStatus, ScopeStatus, Status, WhoAmI};
-use serde::Deserialize;
 use cryptorun_platform::lock;
+use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::sync::{Mutex};
+use std::sync::Mutex;
 
 pub(super) async fn status(call: ApiCall) -> JsonResult<Status> {
     call.service.status(&call.caller, call.read()?).await.map(Json)
@@ -64,11 +64,7 @@ struct CachedResponses {
 const CACHED_RESPONSES_MAX: usize = 256;
 
 impl ScopeCache {
-    fn json(
-        &self,
-        inputs: StatusInputs,
-        status: &dyn Fn() -> ScopeStatus,
-    ) -> ApiResult<Bytes> {
+    fn json(&self, inputs: StatusInputs, status: &dyn Fn() -> ScopeStatus) -> ApiResult<Bytes> {
         let mut cache = lock(&self.0);
         if cache.at != inputs.moment || cache.texts.len() >= CACHED_RESPONSES_MAX {
             cache.at = inputs.moment;

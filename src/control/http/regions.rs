@@ -16,7 +16,10 @@ pub(super) async fn restore(region: Path<String>, call: ApiCall) -> JsonResult<A
     call.service.restore_region(&call.caller, call.key()?, &region).await.map(Json)
 }
 
-pub(super) async fn failover_plan(region: Path<String>, call: ApiCall) -> JsonResult<RegionFailover> {
+pub(super) async fn failover_plan(
+    region: Path<String>,
+    call: ApiCall,
+) -> JsonResult<RegionFailover> {
     call.service.region_failover(&call.caller, &region, call.read()?).await.map(Json)
 }
 

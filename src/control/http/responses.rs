@@ -112,7 +112,9 @@ pub(super) async fn with_request_limits(
     let mut response = match refused {
         Some(error) => error.into_response(),
         // The timeout covers only the response head, so it does not end streams.
-        None => tokio::time::timeout(timeout, handler).await.unwrap_or_else(|_| ApiError::OutcomeUnknown.into_response()),
+        None => tokio::time::timeout(timeout, handler)
+            .await
+            .unwrap_or_else(|_| ApiError::OutcomeUnknown.into_response()),
     };
     let denial = response.extensions_mut().remove::<AccessDenied>();
     if let (Some(AccessDenied(why)), Some(identity)) = (denial, identity) {

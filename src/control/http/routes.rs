@@ -218,8 +218,7 @@ routes! {
 /// Builds the router from [`ROUTES`].
 pub(super) fn router(web: &HttpState) -> Router<HttpState> {
     ROUTES.iter().fold(Router::new(), |router, route| {
-        let authorize =
-            middleware::from_fn_with_state((web.clone(), route), authorize_request);
+        let authorize = middleware::from_fn_with_state((web.clone(), route), authorize_request);
         router.route(route.path, (route.handler)().route_layer(authorize))
     })
 }
@@ -241,13 +240,12 @@ impl HttpState {
     pub(super) fn admit(&self, peer: &Peer, route: &Route) -> ApiResult<Caller> {
         let caller = Caller::new(peer.id.clone(), peer.serial.clone())?;
         if route.at_leader {
-            self.api.require_leader()?;
+            self.service.require_leader()?;
         }
-        self.api.read_machine(|machine, _| check_route(machine, &caller.actor, route))?;
+        self.service.read_machine(|machine, _| check_route(machine, &caller.actor, route))?;
         Ok(caller)
     }
 }
-
 
 /// Looks up a route. Panics if it is not in the table, which is a compile error in a `const` context.
 pub(crate) const fn route(method: &str, path: &str) -> &'static Route {

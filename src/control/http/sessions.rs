@@ -1,8 +1,8 @@
 //! HTTP handlers for sessions. Each streamed `directives` event is a full list that replaces the previous one.
 
 use super::{ApiCall, HttpState, Json, JsonResult};
+use crate::problem::ApiResult;
 use crate::service::KnownVersions;
-use crate::problem::{ApiResult};
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};

@@ -1,10 +1,10 @@
 //! Delivers a notice from every node: a test, because any node may lead next, and a traffic command, because each
 //! host may have its own load balancer.
 
-use crate::service::Service;
 use crate::drivers::{DELIVERY_TIMEOUT, DeliveryError};
 use crate::log::MemberView;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
+use crate::service::Service;
 use cryptorun_core::model::notify::{Event, Way};
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::region::RegionName;
@@ -45,7 +45,8 @@ pub(crate) async fn deliver_here(
     driver: &Name,
     notice: &NoticeSent,
 ) -> Result<(), DeliveryError> {
-    let driver = service.read_machine(|machine, _| machine.cluster()?.config.driver(driver).cloned());
+    let driver =
+        service.read_machine(|machine, _| machine.cluster()?.config.driver(driver).cloned());
     let driver = driver.ok_or_else(|| "the driver is not configured any more".to_owned())?;
     service.deps().notification_sender.send(&driver, notice).await
 }
@@ -59,9 +60,9 @@ pub(crate) async fn deliver_everywhere(
     let request = PeerRequest::Deliver { driver: driver.clone(), notice: Box::new(notice.clone()) };
     let ask = async |member: MemberView| {
         let reply = match member.answered {
-            Some(_) => {
-                peer_rpc::ask(service.log(), member.node, &request, REMOTE_DELIVERY_TIMEOUT).await.ok()
-            }
+            Some(_) => peer_rpc::ask(service.log(), member.node, &request, REMOTE_DELIVERY_TIMEOUT)
+                .await
+                .ok(),
             None => None,
         };
         let result = match reply {
@@ -72,7 +73,8 @@ pub(crate) async fn deliver_everywhere(
         (member.at.region, result)
     };
     let others = service.log().members().into_iter().filter(|it| it.node != service.log().node());
-    let (own, others) = tokio::join!(deliver_here(service, driver, notice), join_all(others.map(ask)));
+    let (own, others) =
+        tokio::join!(deliver_here(service, driver, notice), join_all(others.map(ask)));
     let own =
         own.map_or_else(|why| NodeResult::Failed(why.to_string()), |()| NodeResult::Delivered);
     [(service.region().clone(), own)].into_iter().chain(others).collect()

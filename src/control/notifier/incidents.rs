@@ -1,7 +1,7 @@
 //! Records the start and the end of incidents while this node leads.
 
-use crate::service::Service;
 use crate::log::Proposal;
+use crate::service::Service;
 use cryptorun_core::controller::incident::{LocalView, incidents, open_incident_commands};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::diagnose;
@@ -51,7 +51,9 @@ impl IncidentTracker {
             }
         }
         for command in commands {
-            if let Err(error) = service.log().propose(Proposal::new(Actor::Controller, command)).await {
+            if let Err(error) =
+                service.log().propose(Proposal::new(Actor::Controller, command)).await
+            {
                 tracing::warn!(%error, "cannot record an incident");
             }
         }

@@ -68,16 +68,18 @@ async fn page_until_quorum_returns(service: &Service, record: &IncidentRecord) -
     while service.log().quorum_lost_for().is_some() {
         if clock.boot() >= next_round {
             next_round = clock.boot() + REPEAT_INTERVAL;
-            let notify =
-                service.read_machine(|machine, _| machine.cluster().map(|it| it.config.notify.clone()));
+            let notify = service
+                .read_machine(|machine, _| machine.cluster().map(|it| it.config.notify.clone()));
             let notify = notify.unwrap_or_default();
             for level in &notify.ladder {
                 if !paged.is_empty() && clock.boot() - begun < level.after.to_duration() {
                     break;
                 }
                 for name in &level.ring {
-                    let needs_resend = notify.drivers.get(name).is_some_and(|it| it.way.needs_resend());
-                    if (needs_resend || !paged.contains(name)) && send(service, name, &notice).await {
+                    let needs_resend =
+                        notify.drivers.get(name).is_some_and(|it| it.way.needs_resend());
+                    if (needs_resend || !paged.contains(name)) && send(service, name, &notice).await
+                    {
                         paged.insert(name.clone());
                     }
                 }
@@ -99,5 +101,5 @@ async fn send(service: &Service, name: &Name, notice: &Notice) -> bool {
 }
 
 fn now(service: &Service) -> Stamp {
-    Stamp { wall: service.cluster_time(), ..api.read_machine(|machine, _| machine.now()) }
+    Stamp { wall: service.cluster_time(), ..service.read_machine(|machine, _| machine.now()) }
 }

@@ -4,9 +4,9 @@
 //! repeating them. It does not know the alerts resolved just before it took over, but those expire once they are not
 //! repeated. Reminders add nothing to the Raft log or the audit log.
 
-use crate::service::Service;
 use crate::drivers::DeliveryError;
 use crate::log::read_machine;
+use crate::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::notify::firing::firing;
 use cryptorun_core::machine::traffic;
@@ -119,7 +119,8 @@ async fn repeat_alerts(service: &Service) {
             if firing.is_empty() && resolved.is_empty() {
                 continue;
             }
-            let outcome = service.deps().notification_sender.remind(&driver, &firing, &resolved).await;
+            let outcome =
+                service.deps().notification_sender.remind(&driver, &firing, &resolved).await;
             failing.record_result(&name, &alerts, outcome);
         }
     }
@@ -132,8 +133,9 @@ fn drivers_needing_reminders(
     let Some(cluster) = machine.cluster() else { return BTreeMap::new() };
     let needing_resend =
         cluster.config.notify.drivers.iter().filter(|(_, driver)| driver.way.needs_resend());
-    let mut found: BTreeMap<_, _> =
-        needing_resend.map(|(name, driver)| (name.clone(), (driver.clone(), BTreeMap::new()))).collect();
+    let mut found: BTreeMap<_, _> = needing_resend
+        .map(|(name, driver)| (name.clone(), (driver.clone(), BTreeMap::new())))
+        .collect();
     if found.is_empty() {
         return found;
     }

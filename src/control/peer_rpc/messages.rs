@@ -162,8 +162,6 @@ pub struct Hello {
     pub versions: Versions,
 }
 
-
-
 impl PeerReply {
     /// Converts the reply to a forwarded proposal into its result.
     pub fn committed(self) -> ApiResult<Committed> {
@@ -225,7 +223,8 @@ pub(crate) enum MessageError {
 
 impl Propose {
     pub(crate) fn encode(&self) -> ApiResult<Bytes> {
-        let head = Head { actor: Cow::Borrowed(&self.actor), request: Cow::Borrowed(&self.request) };
+        let head =
+            Head { actor: Cow::Borrowed(&self.actor), request: Cow::Borrowed(&self.request) };
         let head = serde_json::to_vec(&head).map_err(encode_error)?;
         let command = codec::encode(&self.command).map_err(encode_error)?;
         let length = u32::try_from(head.len()).map_err(encode_error)?;
@@ -238,7 +237,8 @@ impl Propose {
         let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
         let (head, command) = rest.split_at_checked(length).ok_or(MessageError::Truncated)?;
         let head: Head<'_> = serde_json::from_slice(head)?;
-        let command = codec::decode(command).map_err(|error| MessageError::Command(error.into()))?;
+        let command =
+            codec::decode(command).map_err(|error| MessageError::Command(error.into()))?;
         Ok(Self { actor: head.actor.into_owned(), request: head.request.into_owned(), command })
     }
 }
@@ -256,8 +256,7 @@ impl PeerRequest {
 
 pub(super) fn encode<T: Serialize>(message: &T) -> ApiResult<Bytes> {
     let mut bytes = vec![VERSION];
-    serde_json::to_writer(&mut bytes, message)
-        .map_err(encode_error)?;
+    serde_json::to_writer(&mut bytes, message).map_err(encode_error)?;
     Ok(bytes.into())
 }
 

@@ -1,11 +1,11 @@
 //! Handles requests from other nodes.
 
 use super::messages::{ForwardError, MemberProgress, PeerReply, PeerRequest, Propose, encode};
-use crate::service::Service;
 use crate::authz::{authorize, is_forwardable};
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::log::{Committed, ForwardHandler, MemberView, Proposal};
 use crate::notifier::every_node::deliver_here;
+use crate::service::Service;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::users::Actor;
@@ -76,10 +76,7 @@ impl PeerHandler {
         match message {
             PeerRequest::Ping => {
                 self.0.record_probe(from);
-                PeerReply::Pong {
-                    wall: deps.platform.clock.wall(),
-                    hears: self.0.recent_probers(),
-                }
+                PeerReply::Pong { wall: deps.platform.clock.wall(), hears: self.0.recent_probers() }
             }
             PeerRequest::Late(reports) => self.record_late_reports(from, reports),
             PeerRequest::LogTime => PeerReply::LogTime(deps.log.log_time()),
@@ -99,7 +96,9 @@ impl PeerHandler {
                 PeerReply::Delivered { failed: failed.map(|why| why.to_string()) }
             }
             PeerRequest::Members => {
-                let progress = |MemberView { node, matched, answered, .. }: MemberView| MemberProgress { node, matched, answered };
+                let progress = |MemberView { node, matched, answered, .. }: MemberView| {
+                    MemberProgress { node, matched, answered }
+                };
                 PeerReply::Members(deps.log.members().into_iter().map(progress).collect())
             }
             PeerRequest::Propose(propose) => match self.admit(from, &propose) {

@@ -1,6 +1,6 @@
 //! Audit log operations: paging, signed checkpoints, inclusion proofs and hash chain verification.
 
-use super::{Service, ReadQuery};
+use super::{ReadQuery, Service};
 use crate::problem::{ApiError, ApiResult};
 use cryptorun_core::model::audit::{
     AuditEntry, AuditFilter, Checkpoint, Proof, ProofBuilder, Signed, verify,
@@ -90,8 +90,11 @@ impl Service {
         if from >= oldest {
             return Ok(in_memory);
         }
-        let from_files = self.log().audit(from, max).await.map_err(|error| ApiError::internal(format!("cannot read this node's audit log: {error}")))?;
-        let mut entries: Vec<_> = from_files.into_iter().filter(|entry| entry.seq < oldest).collect();
+        let from_files = self.log().audit(from, max).await.map_err(|error| {
+            ApiError::internal(format!("cannot read this node's audit log: {error}"))
+        })?;
+        let mut entries: Vec<_> =
+            from_files.into_iter().filter(|entry| entry.seq < oldest).collect();
         entries.append(&mut in_memory);
         entries.truncate(max);
         Ok(entries)
@@ -100,7 +103,9 @@ impl Service {
     /// Handles `GET /v1/audit/checkpoint`: returns the end of the audit log, signed by this node.
     pub async fn audit_checkpoint(&self, query: ReadQuery) -> ApiResult<Signed> {
         self.prepare_read(query).await?;
-        self.checkpoint().ok_or_else(|| ApiError::conflict("this node has no certificate to sign with, or no audit yet"))
+        self.checkpoint().ok_or_else(|| {
+            ApiError::conflict("this node has no certificate to sign with, or no audit yet")
+        })
     }
 
     /// Signs the current end of the audit log. Returns `None` without TLS or before initialization.

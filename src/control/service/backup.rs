@@ -5,7 +5,7 @@
 //! and proposes the backup in parts.
 
 use super::init::node_addresses;
-use super::{Service, ReadQuery};
+use super::{ReadQuery, Service};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use base64::Engine;
@@ -29,8 +29,7 @@ impl Service {
     /// including uncommitted entries.
     pub async fn backup(&self, alone: bool) -> ApiResult<Backup> {
         if alone {
-            let unreadable =
-                |error| ApiError::internal(format!("cannot read the log: {error}"));
+            let unreadable = |error| ApiError::internal(format!("cannot read the log: {error}"));
             let alone = self.log().local_snapshot().await.map_err(unreadable)?;
             return encode_backup(&alone.machine, alone.index, alone.committed);
         }
@@ -39,11 +38,7 @@ impl Service {
     }
 
     /// Handles `POST /v1/cluster/restore`: starts a restore. Any one node may receive it.
-    pub async fn restore(
-        &self,
-        caller: &Caller,
-        request: RestoreRequest,
-    ) -> ApiResult<Accepted> {
+    pub async fn restore(&self, caller: &Caller, request: RestoreRequest) -> ApiResult<Accepted> {
         self.require_uninitialized()?;
         let begin = decode_begin(&request.begin)?;
         let person = begin.cluster.config.people.get(caller.require_user(Role::Admin)?);
@@ -62,16 +57,17 @@ impl Service {
         let needs = begin.cluster.version;
         if initial.version < needs {
             return Err(ApiError::conflict(format!(
-                    "the backup needs cluster version {needs}, and a node supports only up to {}",
-                    initial.version
-                )));
+                "the backup needs cluster version {needs}, and a node supports only up to {}",
+                initial.version
+            )));
         }
         self.start_raft(&initial).await?;
         // A repeated request resumes the restore in progress.
         let next = self.read_machine(|machine, _| {
             let restored = machine.restored()?;
             let Progress::Arriving { next, .. } = restored.progress else { return None };
-            let is_same = restored.backup == request.backup && Some(&restored.by) == caller.operator();
+            let is_same =
+                restored.backup == request.backup && Some(&restored.by) == caller.operator();
             is_same.then_some(next)
         });
         if let Some(next) = next {
@@ -133,7 +129,9 @@ impl Service {
         let config = &begin.cluster.config;
         let peers = self.deps().peers.iter().map(|(node, at)| (&at.region, *node));
         let nodes: Vec<_> = peers.chain([(self.region(), self.log().node())]).collect();
-        if let Some(region) = moved.iter().map(|it| &it.region).find(|it| !config.regions.contains_key(*it)) {
+        if let Some(region) =
+            moved.iter().map(|it| &it.region).find(|it| !config.regions.contains_key(*it))
+        {
             return Err(ApiError::bad_request(format!("the backup has no region {region}")));
         }
         let addresses = node_addresses(config).into_iter().map(|address| {
@@ -142,7 +140,8 @@ impl Service {
                 return Ok(moved.clone());
             }
             let Some(&(_, node)) = nodes.iter().find(|(at, _)| *at == region) else {
-                let reason = format!("this node's file names no peer in {region}, as the backup does");
+                let reason =
+                    format!("this node's file names no peer in {region}, as the backup does");
                 return Err(ApiError::bad_request(reason));
             };
             Ok(NodeAddress { node, ..address })
@@ -196,7 +195,9 @@ fn decode_begin(texts: &[String]) -> ApiResult<Begin> {
     let records: Vec<Record> =
         texts.iter().map(|text| decode_record(text)).collect::<Result<_, _>>()?;
     use Record::{AuditHead, AuditMarks, Clock, Cluster};
-    let Ok([Cluster(cluster), Clock(clock), AuditHead(audit), AuditMarks(marks)]) = <[Record; 4]>::try_from(records) else {
+    let Ok([Cluster(cluster), Clock(clock), AuditHead(audit), AuditMarks(marks)]) =
+        <[Record; 4]>::try_from(records)
+    else {
         let reason = "a backup begins with cluster, clock, and the audit's head and marks";
         return Err(ApiError::bad_request(reason));
     };

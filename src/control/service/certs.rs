@@ -10,7 +10,8 @@ use futures_util::future::join_all;
 impl Service {
     /// Handles `GET /v1/certs`: returns this process's certificates, or an error if it runs without TLS.
     pub fn node_certs(&self) -> ApiResult<Credentials> {
-        self.own_credentials().ok_or_else(|| ApiError::conflict("this node runs without certificates"))
+        self.own_credentials()
+            .ok_or_else(|| ApiError::conflict("this node runs without certificates"))
     }
 
     /// Handles `GET /v1/cluster/certs`: collects the certificates of every member.
@@ -18,12 +19,13 @@ impl Service {
         let members = self.log().members();
         let requests = members.iter().map(|member| self.credentials_of(member.node));
         let answers = join_all(requests).await;
-        let certificates = members.into_iter().zip(answers).map(|(member, answer)| NodeCredentials {
-            node: member.node,
-            region: member.at.region,
-            cause: answer.as_ref().err().map(ToString::to_string),
-            credentials: answer.ok(),
-        });
+        let certificates =
+            members.into_iter().zip(answers).map(|(member, answer)| NodeCredentials {
+                node: member.node,
+                region: member.at.region,
+                cause: answer.as_ref().err().map(ToString::to_string),
+                credentials: answer.ok(),
+            });
         Ok(certificates.collect())
     }
 

@@ -1,6 +1,6 @@
 //! Cluster operations: status, leadership transfer, snapshots and configuration drift.
 
-use super::{Service, ReadQuery, resolve_region};
+use super::{ReadQuery, Service, resolve_region};
 use crate::caller::Caller;
 use crate::clock_sync::is_clock_wrong;
 use crate::log::MemberView;

@@ -1,9 +1,9 @@
 //! Operations that drain a region and return it to service.
 
 use super::promotions::check_reason_length;
-use super::{Service, ReadQuery, resolve_region};
+use super::{ReadQuery, Service, resolve_region};
 use crate::caller::Caller;
-use crate::problem::{ApiResult};
+use crate::problem::ApiResult;
 use cryptorun_core::machine::drain_plan;
 use cryptorun_core::model::command::{Command, ProposeRules, RestoreRegion};
 use cryptorun_core::model::rules::Change;

@@ -22,10 +22,7 @@ const INCIDENT_BYTES_MAX: usize = 64 << 20;
 
 impl Service {
     /// Handles `POST /v1/simulations`: replays this node's history to show what would have been decided.
-    pub async fn simulate(
-        &self,
-        request: &SimulationRequest,
-    ) -> ApiResult<Simulation> {
+    pub async fn simulate(&self, request: &SimulationRequest) -> ApiResult<Simulation> {
         let window = self.read_machine(|machine, _| window(machine, request))?;
         self.read_history(move |history| simulate::replay(history, &window)).await
     }
@@ -108,7 +105,10 @@ pub enum OfflineSimulationError {
 }
 
 /// Replays an exported incident without a cluster.
-pub fn simulate_offline(folder: &Path, request: &SimulationRequest) -> Result<Simulation, OfflineSimulationError> {
+pub fn simulate_offline(
+    folder: &Path,
+    request: &SimulationRequest,
+) -> Result<Simulation, OfflineSimulationError> {
     use OfflineSimulationError::{InvalidRequest, NotCovered, Read};
     let history = ReportHistory::for_reading(Arc::new(RealDisk::new(folder.to_owned())));
     let unreadable = |error| Read(folder.to_owned(), error);

@@ -112,7 +112,9 @@ impl Service {
     fn check_initial_config(&self, config: &ClusterConfig, expect: u32) -> ApiResult<()> {
         let (count, node, region) = (config.regions.len(), self.log().node(), self.region());
         let problem = match config.regions.get(region).map(|it| it.node) {
-            _ if usize::try_from(expect) != Ok(count) => format!("expect {expect}: the configuration names {count} nodes"),
+            _ if usize::try_from(expect) != Ok(count) => {
+                format!("expect {expect}: the configuration names {count} nodes")
+            }
             Some(listed) if listed == node => return Ok(()),
             Some(listed) => {
                 format!("the configuration has node {listed} in {region}, but this is node {node}")
@@ -200,8 +202,11 @@ impl Service {
 }
 
 pub(super) fn node_addresses(config: &ClusterConfig) -> Vec<NodeAddress> {
-    let address = |(region, at): (&RegionName, &RegionConfig)| {
-        NodeAddress { region: region.clone(), node: at.node, raft: at.raft.clone(), api: at.api.clone() }
+    let address = |(region, at): (&RegionName, &RegionConfig)| NodeAddress {
+        region: region.clone(),
+        node: at.node,
+        raft: at.raft.clone(),
+        api: at.api.clone(),
     };
     config.regions.iter().map(address).collect()
 }

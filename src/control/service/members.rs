@@ -98,7 +98,8 @@ impl Service {
             };
             let old_region = &member.at.region;
             if old_region != region {
-                let reason = format!("node {old} is in {old_region}, but the new node is in {region}");
+                let reason =
+                    format!("node {old} is in {old_region}, but the new node is in {region}");
                 return Err(ApiError::bad_request(reason));
             }
         }
@@ -113,11 +114,7 @@ impl Service {
     }
 
     /// Adds a node as a learner and waits until it has caught up.
-    async fn join_as_learner(
-        &self,
-        address: &NodeAddress,
-        joined: Option<u64>,
-    ) -> ApiResult<()> {
+    async fn join_as_learner(&self, address: &NodeAddress, joined: Option<u64>) -> ApiResult<()> {
         let hello = self.connect_to_new_node(address).await?;
         if hello.node != address.node {
             let (found, wanted) = (hello.node, address.node);
@@ -131,12 +128,12 @@ impl Service {
         let is_resuming = joined.is_some() && hello.disk == joined;
         if hello.region != address.region || !(hello.empty || is_resuming) {
             return Err(ApiError::conflict(format!(
-                    "node {} of {} has {} disk; a new member needs an empty one and must be in {}",
-                    hello.node,
-                    hello.region,
-                    if hello.empty { "an empty" } else { "a used" },
-                    address.region
-                )));
+                "node {} of {} has {} disk; a new member needs an empty one and must be in {}",
+                hello.node,
+                hello.region,
+                if hello.empty { "an empty" } else { "a used" },
+                address.region
+            )));
         }
         self.check_version_supported(&hello)?;
         if !is_resuming {
@@ -149,13 +146,15 @@ impl Service {
     async fn connect_to_new_node(&self, address: &NodeAddress) -> ApiResult<Hello> {
         self.deps().peer_directory.add_candidate(address.node, &Member::from(address));
         let hello = self.wait_for_hello(address.node);
-        tokio::time::timeout(CONNECT_TIMEOUT, hello).await.map_err(|_| ApiError::not_ready(format!(
+        tokio::time::timeout(CONNECT_TIMEOUT, hello).await.map_err(|_| {
+            ApiError::not_ready(format!(
                 "node {} does not answer at {} within {} s; is it up, and are this cluster's nodes \
                  among its peers?",
                 address.node,
                 address.raft,
                 CONNECT_TIMEOUT.as_secs()
-            )))
+            ))
+        })
     }
 
     fn check_version_supported(&self, hello: &Hello) -> ApiResult<()> {
@@ -200,8 +199,8 @@ impl Service {
             }
             if node == self.log().node() {
                 return Err(ApiError::conflict(format!(
-                        "node {node} is the leader; first run: cryptorun cluster transfer-leader --to …"
-                    )));
+                    "node {node} is the leader; first run: cryptorun cluster transfer-leader --to …"
+                )));
             }
             self.log().remove(node).await.map_err(ApiError::from)
         };
@@ -221,9 +220,9 @@ impl Service {
             return Ok(());
         }
         Err(ApiError::conflict(format!(
-                "without node {node} there would be {} voters, of which {answering} respond: that is no \
+            "without node {node} there would be {} voters, of which {answering} respond: that is no \
                  quorum; replace the unreachable node instead",
-                staying.len()
-            )))
+            staying.len()
+        )))
     }
 }

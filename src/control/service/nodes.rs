@@ -114,11 +114,16 @@ impl Service {
 
     /// Refuses to call the cluster uninitialized if a peer belongs to one. Members reject a wiped node's calls.
     pub(super) async fn ensure_peers_are_uninitialized(&self) -> ApiResult<()> {
-        let is_member = async |peer: &u64| {
-            match peer_rpc::call(self.log(), *peer, &PeerRequest::Hello, STATUS_TIMEOUT).await {
-                Ok(PeerReply::Hello(hello)) => hello.cluster.is_some(),
-                other => matches!(other, Err(CallError::Refused(_))),
-            }
+        let is_member = async |peer: &u64| match peer_rpc::call(
+            self.log(),
+            *peer,
+            &PeerRequest::Hello,
+            STATUS_TIMEOUT,
+        )
+        .await
+        {
+            Ok(PeerReply::Hello(hello)) => hello.cluster.is_some(),
+            other => matches!(other, Err(CallError::Refused(_))),
         };
         if join_all(self.deps().peers.keys().map(is_member)).await.contains(&true) {
             let why = "this node has an empty disk, and its peers reject it or belong to a cluster; \
@@ -154,7 +159,11 @@ impl Service {
         }
     }
 
-    pub(super) async fn query_peer(&self, node: u64, request: &PeerRequest) -> Result<PeerReply, PeerQueryError> {
+    pub(super) async fn query_peer(
+        &self,
+        node: u64,
+        request: &PeerRequest,
+    ) -> Result<PeerReply, PeerQueryError> {
         match peer_rpc::ask(self.log(), node, request, STATUS_TIMEOUT).await? {
             PeerReply::Failed(error) => Err(PeerQueryError::Failed(error)),
             reply => Ok(reply),
@@ -178,6 +187,8 @@ impl Service {
             return Ok(());
         }
         let problems = problems.join("; ");
-        Err(ApiError::conflict(format!("not every node is ready for version {version}: {problems}")))
+        Err(ApiError::conflict(format!(
+            "not every node is ready for version {version}: {problems}"
+        )))
     }
 }

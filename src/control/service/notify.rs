@@ -1,6 +1,6 @@
 //! Operations that show the status of notifications and send test notifications.
 
-use super::{Service, ReadQuery};
+use super::{ReadQuery, Service};
 use crate::authz::check_global_role;
 use crate::caller::Caller;
 use crate::drivers::redacted_destination;

@@ -1,6 +1,6 @@
 //! Operations that request, approve, deny and cancel promotions, and that pause scopes.
 
-use super::{Service, ReadQuery, resolve_region, resolve_scope};
+use super::{ReadQuery, Service, resolve_region, resolve_scope};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use crate::views;
@@ -27,7 +27,7 @@ const REASON_BYTES_MAX: usize = 500;
 
 /// A promotion request with its scope and region names resolved.
 struct ResolvedRequest {
-    target: MoveRequest,
+    proposed: MoveRequest,
     from: Option<RegionName>,
 }
 
@@ -42,7 +42,7 @@ impl Service {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let resolved = resolve_request(machine, caller, request)?;
-            let decision = decide(machine, &resolved.target)?;
+            let decision = decide(machine, &resolved.proposed)?;
             let plan = request.plan.as_deref();
             let plan =
                 plan.map(|named| check_plan_hash(named, decision.plan.hash())).transpose()?;
@@ -66,7 +66,8 @@ impl Service {
         self.prepare_read(ReadQuery::default()).await?;
         let command = self.read_machine(|machine, _| {
             let resolved = resolve_request(machine, caller, request)?;
-            let check = |named| check_plan_hash(named, decide(machine, &resolved.target)?.plan.hash());
+            let check =
+                |named| check_plan_hash(named, decide(machine, &resolved.proposed)?.plan.hash());
             let plan = request.plan.as_deref().map(check).transpose()?;
             command(resolved, request.at, request.reason.clone(), plan)
         })?;
@@ -209,23 +210,23 @@ impl Service {
 
 /// Builds the command for a dry run or a real request. With `at`, it proposes a scheduled switchover.
 fn command(
-    ResolvedRequest { target, from }: ResolvedRequest,
+    ResolvedRequest { proposed, from }: ResolvedRequest,
     at: Option<WallTime>,
     reason: Option<String>,
     plan: Option<Hash>,
 ) -> ApiResult<Command> {
     let Some(at) = at else {
-        let MoveRequest { kind, scope, to, .. } = target;
+        let MoveRequest { kind, scope, to, .. } = proposed;
         let request = RequestPromotion { kind, scope, from, to, reason, plan };
         return Ok(Command::RequestPromotion(request));
     };
-    if target.kind != Kind::Switchover {
+    if proposed.kind != Kind::Switchover {
         return Err(ApiError::bad_request(format!(
             "only a switchover can be scheduled, and this is {}",
-            target.kind
+            proposed.kind
         )));
     }
-    let change = Change::Switchover { scope: target.scope, to: target.to, at };
+    let change = Change::Switchover { scope: proposed.scope, to: proposed.to, at };
     Ok(Command::ProposeRules(ProposeRules { change, reason }))
 }
 
@@ -239,7 +240,7 @@ fn resolve_request(
     let from = request.from.as_deref().map(|from| resolve_region(machine, from)).transpose()?;
     let kind = request.kind.unwrap_or_else(|| applicable_kind(machine, &scope, &to));
     let by = caller.operator().cloned().into();
-    Ok(ResolvedRequest { target: MoveRequest { kind, scope, to, by, promotion: None }, from })
+    Ok(ResolvedRequest { proposed: MoveRequest { kind, scope, to, by, promotion: None }, from })
 }
 
 /// Checks that `named` is the current plan's hash or a prefix of it, and returns the full hash.
@@ -260,7 +261,7 @@ fn check_plan_hash(named: &str, current: Hash) -> ApiResult<Hash> {
 pub(super) fn check_required_reason(reason: &str, action: &str) -> ApiResult<()> {
     check_reason_length(Some(reason))?;
     if reason.trim().is_empty() {
-        return Err(Refusal::ReasonMissing { action: action.to_owned() }.into());
+        return Err(Refusal::ReasonMissing { what: action.to_owned() }.into());
     }
     Ok(())
 }

@@ -99,8 +99,14 @@ impl Service {
         let context = self.read_context(query).await?;
         let (drift, local) = (self.config_drift(), self.local_view());
         Ok(self.read_machine(|machine, index| {
-            let mut status =
-                views::status(machine, index, &context, caller, &self.state.candidate_cache, &local);
+            let mut status = views::status(
+                machine,
+                index,
+                &context,
+                caller,
+                &self.state.candidate_cache,
+                &local,
+            );
             status.todo.extend(drift.into_iter().map(|line| format!("config drift: {line}")));
             status.expiring = self.state.expiries.warnings(context.wall);
             let renew = |line| format!("{line}: run `cryptorun pki renew` and install the bundles");
@@ -110,18 +116,13 @@ impl Service {
     }
 
     /// Handles `GET /v1/scopes`.
-    pub async fn scopes(
-        &self,
-        caller: &Caller,
-        query: ReadQuery,
-    ) -> ApiResult<Vec<ScopeStatus>> {
+    pub async fn scopes(&self, caller: &Caller, query: ReadQuery) -> ApiResult<Vec<ScopeStatus>> {
         self.prepare_read(query).await?;
         let wall = self.cluster_time();
         Ok(self.read_machine(|machine, index| {
             views::scope_statuses((machine, index), wall, caller, &self.state.candidate_cache)
         }))
     }
-
 
     /// Passes `show` the cache key of a scope's status and a closure that computes the status on a cache miss.
     pub(crate) async fn with_scope_status<R>(
@@ -138,8 +139,9 @@ impl Service {
             let id = resolve_scope(machine, tier, group)?;
             let scope = machine.scopes().get(&id).ok_or_else(|| ApiError::not_found("no scope"))?;
             let by = caller.operator();
-            let status =
-                || views::scope_status((machine, index), scope, wall, by, &self.state.candidate_cache);
+            let status = || {
+                views::scope_status((machine, index), scope, wall, by, &self.state.candidate_cache)
+            };
             let inputs = StatusInputs { moment: (index, wall), scope_and_user: (id, by.cloned()) };
             Ok(show(inputs, &status))
         })
@@ -152,10 +154,7 @@ impl Service {
     }
 
     /// Handles `GET /v1/sessions`.
-    pub async fn sessions(
-        &self,
-        query: ReadQuery,
-    ) -> ApiResult<Vec<SessionStatus>> {
+    pub async fn sessions(&self, query: ReadQuery) -> ApiResult<Vec<SessionStatus>> {
         self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| views::sessions(machine)))
     }
@@ -219,7 +218,11 @@ impl Service {
     }
 
     /// Returns the address and the path at which a worker serves the scope's journal.
-    pub fn journal_address(&self, scope: &ScopeId, region: Option<&str>) -> ApiResult<(String, String)> {
+    pub fn journal_address(
+        &self,
+        scope: &ScopeId,
+        region: Option<&str>,
+    ) -> ApiResult<(String, String)> {
         self.read_machine(|machine, _| {
             let scope = resolve_scope(machine, scope.tier, scope.group.as_str())?;
             let region = match region {

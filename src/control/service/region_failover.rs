@@ -1,9 +1,9 @@
 //! Requests or approves the failover of all scopes of a region in one call.
 
 use super::promotions::check_required_reason;
-use super::{Service, ReadQuery, resolve_region};
+use super::{ReadQuery, Service, resolve_region};
 use crate::caller::Caller;
-use crate::problem::{ApiResult};
+use crate::problem::ApiResult;
 use cryptorun_core::controller::dry_run;
 use cryptorun_core::controller::region_failover::plan;
 use cryptorun_core::machine::Machine;

@@ -1,9 +1,9 @@
 //! Operations that review and merge the writes that diverged during a failover.
 
 use super::promotions::check_reason_length;
-use super::{Service, ReadQuery};
+use super::{ReadQuery, Service};
 use crate::caller::Caller;
-use crate::problem::{ApiResult};
+use crate::problem::ApiResult;
 use cryptorun_core::model::command::{ClaimReview, Command, DecideReview, Reconcile};
 use cryptorun_core::model::reconcile::Reconciliation;
 use cryptorun_core::model::record::Review;

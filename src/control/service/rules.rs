@@ -1,7 +1,7 @@
 //! Operations that read the configuration and that request, approve, deny and cancel rule changes.
 
 use super::promotions::check_reason_length;
-use super::{Service, ReadQuery, resolve_region};
+use super::{ReadQuery, Service, resolve_region};
 use crate::caller::Caller;
 use crate::problem::{ApiError, ApiResult};
 use crate::settings::check_cluster;
@@ -30,15 +30,10 @@ impl Service {
 
     /// Handles `POST /v1/config/diff`: returns the edits that lead to `wanted`, with secrets redacted. Only admins
     /// learn whether a secret differs, so that other users cannot test guesses.
-    pub fn config_diff(
-        &self,
-        caller: &Caller,
-        wanted: &ClusterConfig,
-    ) -> ApiResult<Vec<Edit>> {
+    pub fn config_diff(&self, caller: &Caller, wanted: &ClusterConfig) -> ApiResult<Vec<Edit>> {
         self.read_machine(|machine, _| {
             let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
-            let is_admin =
-                caller.person(machine).is_some_and(|it| it.has_global_role(Role::Admin));
+            let is_admin = caller.person(machine).is_some_and(|it| it.has_global_role(Role::Admin));
             let known = if is_admin { config.clone() } else { config.redacted() };
             let edits = known.edits_to(&wanted.clone().comparable_to(&known));
             let edits = edits.map_err(|fixed| ApiError::bad_request(fixed.join("; ")))?;
@@ -47,11 +42,7 @@ impl Service {
     }
 
     /// Handles `GET /v1/rules`: lists rule changes, newest first.
-    pub async fn rules(
-        &self,
-        caller: &Caller,
-        query: ReadQuery,
-    ) -> ApiResult<Vec<RuleStatus>> {
+    pub async fn rules(&self, caller: &Caller, query: ReadQuery) -> ApiResult<Vec<RuleStatus>> {
         self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| {
             machine.rules().values().rev().map(|rule| rule_status(machine, rule, caller)).collect()
@@ -101,7 +92,8 @@ impl Service {
             }
             RuleAsked::Adopt => Change::Adopt,
             RuleAsked::Restore => self.read_machine(|machine, _| {
-                let refused = || ApiError::conflict("this cluster has no restore that awaits approval");
+                let refused =
+                    || ApiError::conflict("this cluster has no restore that awaits approval");
                 let restored = machine.restored().filter(|r| r.pending_rule().is_some());
                 let restored = restored.ok_or_else(refused)?;
                 let earlier = restored.pending_rule().and_then(|id| machine.rules().get(&id));
@@ -186,7 +178,6 @@ impl Service {
         }
         Ok(())
     }
-
 }
 
 fn rule_status(machine: &Machine, rule: &RuleChange, caller: &Caller) -> RuleStatus {

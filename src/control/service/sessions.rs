@@ -1,6 +1,6 @@
 //! The sessions of workers and applications: open, renew, release and directives.
 
-use super::{Service, ReadQuery};
+use super::{ReadQuery, Service};
 use crate::caller::Caller;
 use crate::log::{read_machine, wait_applied};
 use crate::problem::{ApiError, ApiResult};
@@ -101,7 +101,10 @@ impl Service {
         known: KnownVersions,
     ) -> ApiResult<RenewAnswer> {
         if self.cluster_id().is_some_and(|id| id != request.cluster) {
-            return Err(ApiError::conflict(format!("the session belongs to another cluster, {}", request.cluster)));
+            return Err(ApiError::conflict(format!(
+                "the session belongs to another cluster, {}",
+                request.cluster
+            )));
         }
         let RenewRequest { seq, report, .. } = request;
         let command = Command::Renew(Renew { session: session.clone(), seq, report });
@@ -124,11 +127,7 @@ impl Service {
 
     /// Submits a renewal, and resubmits it as soon as the leader changes, because the lease could expire before the
     /// worker retries. This is safe: a duplicate renewal changes nothing and gets the same response.
-    async fn submit_renewal(
-        &self,
-        caller: &Caller,
-        command: Command,
-    ) -> ApiResult<Accepted> {
+    async fn submit_renewal(&self, caller: &Caller, command: Command) -> ApiResult<Accepted> {
         let mut leadership = self.log().leadership();
         loop {
             let known = *leadership.borrow_and_update();
@@ -144,11 +143,7 @@ impl Service {
     }
 
     /// Handles `DELETE /v1/sessions/{id}`.
-    pub async fn end_session(
-        &self,
-        caller: &Caller,
-        session: SessionKey,
-    ) -> ApiResult<Accepted> {
+    pub async fn end_session(&self, caller: &Caller, session: SessionKey) -> ApiResult<Accepted> {
         self.submit(caller, None, Command::EndSession(EndSession { session })).await
     }
 
@@ -195,8 +190,7 @@ impl Service {
         session: SessionKey,
         act: DataAct,
     ) -> ApiResult<Accepted> {
-        self.submit(caller, key, Command::AuditDataAct(AuditDataAct { session, act }))
-            .await
+        self.submit(caller, key, Command::AuditDataAct(AuditDataAct { session, act })).await
     }
 
     /// Handles `GET /v1/sessions/{id}/directives`: streams the session's directives now and on every change, until the

@@ -22,7 +22,6 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum length of a client's idempotency key.
 const KEY_BYTES_MAX: usize = 128;
 
-
 impl Service {
     /// Authorizes and proposes a command, and waits for its outcome. A refusal is returned as an error.
     #[boxed]
@@ -82,11 +81,7 @@ impl Service {
         }
     }
 
-    async fn forward_to_leader(
-        &self,
-        leader: u64,
-        proposal: Proposal,
-    ) -> ApiResult<Committed> {
+    async fn forward_to_leader(&self, leader: u64, proposal: Proposal) -> ApiResult<Committed> {
         if !is_forwardable(&proposal.command) {
             return Err(self.redirect_to_leader(leader));
         }

@@ -1,8 +1,8 @@
 //! Parses `cluster.yaml`, the source of the replicated configuration.
 
+use super::config_show;
 use super::node::{is_name, region_field};
 use super::notify::{check_on_silence, notify, on_silence, traffic};
-use super::config_show;
 use super::sources::{DataSources, error_rate_permille, read_sources};
 use cryptorun_core::model::application::ServiceGrants;
 use cryptorun_core::model::config::edit::format_duration;
@@ -192,7 +192,8 @@ fn people(
             for key in ["tier", "region"] {
                 grant.reject_empty(key, "the role would apply everywhere");
             }
-            let region = region_field(&grant, "region").optional().map(|name| resolve_region_name(regions, name));
+            let region =
+                region_field(&grant, "region").optional().map(|name| region_named(regions, name));
             if let Some(region) = &region
                 && !regions.contains_key(region)
             {
@@ -243,7 +244,7 @@ fn scopes(
         let id = match name.parse::<ScopeId>() {
             // A hot scope is named after its region.
             Ok(id) if id.tier == Tier::Hot => {
-                let region = resolve_region_name(regions, id.group.as_str().into());
+                let region = region_named(regions, id.group.as_str().into());
                 home = regions.contains_key(&region).then(|| region.clone());
                 Some(home.as_ref().map_or(id, |home| ScopeId::new(Tier::Hot, home.as_str())))
             }
@@ -253,15 +254,17 @@ fn scopes(
                 None
             }
         };
-        let resolve_region_name = |name: RegionName| resolve_region_name(regions, name);
+        let region_named = |name: RegionName| region_named(regions, name);
         let primary = region_field(&entry, "primary");
         let primary = match home {
             Some(home) => primary.optional().or(Some(home)),
             None => primary.required(),
         };
-        let primary = primary.map(resolve_region_name);
+        let primary = primary.map(region_named);
         let members: Vec<RegionName> = match entry.has("members") {
-            true => entry.strings("members").into_iter().map(|name| resolve_region_name(name.into())).collect(),
+            true => {
+                entry.strings("members").into_iter().map(|name| region_named(name.into())).collect()
+            }
             false => regions.keys().cloned().collect(),
         };
         let tier = id.as_ref().map(|id| id.tier);
@@ -288,7 +291,7 @@ fn scopes(
         });
         let partition_writes = writes.default(PartitionWrites::Stop);
         entry.reject_empty("residency", "its data could go anywhere");
-        let residency = region_field(&entry, "residency").optional().map(resolve_region_name);
+        let residency = region_field(&entry, "residency").optional().map(region_named);
         let on_silence = on_silence(&entry, people);
         let listing = read_listing(&entry, tier);
         let services = services(&entry, tier);
@@ -380,7 +383,7 @@ fn services(scope: &Reader, tier: Option<Tier>) -> Option<BTreeSet<String>> {
 }
 
 /// Resolves a region's name or alias, ignoring case. Returns an unknown or ambiguous name unchanged.
-fn resolve_region_name(regions: &BTreeMap<RegionName, RegionConfig>, typed: RegionName) -> RegionName {
+fn region_named(regions: &BTreeMap<RegionName, RegionConfig>, typed: RegionName) -> RegionName {
     let is = |name: &str| name.eq_ignore_ascii_case(typed.as_str());
     let mut found = regions
         .iter()
@@ -420,7 +423,8 @@ fn limits(r: &Reader, sources: Option<&DataSources>) -> Limits {
         emergency_age: span("emergency_age", known.emergency_age),
         regrant_max: count("regrant_max", known.regrant_max),
         regrant_window: span("regrant_window", known.regrant_window),
-        errors_max_permille: error_rate_permille(&limits, "error_rate_max").unwrap_or(errors_default),
+        errors_max_permille: error_rate_permille(&limits, "error_rate_max")
+            .unwrap_or(errors_default),
         audit_kept: span("audit_kept", known.audit_kept),
     };
     check_detection(&limits, limits_read.detection);

@@ -35,7 +35,6 @@ pub struct NodeSettings {
     pub set_clock: Vec<String>,
 }
 
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeListeners {
     /// Admin API, mutual TLS.
@@ -106,7 +105,11 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
         let default = SocketAddr::from(([127, 0, 0, 1], port));
         listen.listen(key).example(&default.to_string()).default(default)
     };
-    let listen_read = NodeListeners { api: address("api", 7400), raft: address("raft", 7401), health: address("health", 7402) };
+    let listen_read = NodeListeners {
+        api: address("api", 7400),
+        raft: address("raft", 7401),
+        health: address("health", 7402),
+    };
     let mut seen = vec![("api", listen_read.api)];
     for (key, address) in [("raft", listen_read.raft), ("health", listen_read.health)] {
         match seen.iter().find(|(_, other)| *other == address && address.port() != 0) {
@@ -180,12 +183,8 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
     })
 }
 
-
 /// Reads a region name that is valid in a certificate.
-pub(super) fn region_field<'r>(
-    r: &'r Reader,
-    key: &str,
-) -> Field<'r, RegionName> {
+pub(super) fn region_field<'r>(r: &'r Reader, key: &str) -> Field<'r, RegionName> {
     r.string(key).example("us-east-1").map(|text| {
         is_name(&text).then_some(RegionName::from(text)).ok_or_else(|| {
             "may contain only A-Z a-z 0-9 . _ - and at most 64 characters".to_owned()
@@ -198,4 +197,3 @@ pub fn is_name(text: &str) -> bool {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     !matches!(text, "" | "." | "..") && text.len() <= 64 && text.bytes().all(plain)
 }
-

@@ -9,6 +9,7 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
+use std::convert::Infallible;
 use std::path::Path;
 
 /// The validated contents of `data_sources.yaml`.
@@ -89,7 +90,7 @@ fn sources(r: &Reader) -> Option<DataSources> {
     let conflict_resolution = replication
         .string("conflict_resolution")
         .example("timestamp_wins")
-        .map(|text| Ok(text.to_lowercase()))
+        .map(|text| Ok::<_, Infallible>(text.to_lowercase()))
         .check(|text| {
             (!RESOLUTIONS.contains(&text.as_str()))
                 .then(|| format!("must be one of {}", RESOLUTIONS.join(", ")))

@@ -31,7 +31,8 @@ pub fn write_cluster(config: &ClusterConfig) -> String {
     section(&mut text, "scopes", scopes);
     if !config.market.maps.is_empty() {
         let maps = config.market.maps.iter();
-        let maps = maps.map(|(venue, map)| (venue, format!("{{ map: {} }}", serde_json::json!(map))));
+        let maps =
+            maps.map(|(venue, map)| (venue, format!("{{ map: {} }}", serde_json::json!(map))));
         section(&mut text, "venues", maps);
     }
     section(&mut text, "limits", limits(&config.limits));
@@ -53,7 +54,8 @@ pub enum InvalidConfig {
 
 /// Checks that a proposed configuration can be written as `cluster.yaml` and passes that file's validation.
 pub fn check_cluster(config: &ClusterConfig) -> Result<(), InvalidConfig> {
-    let read = read_cluster_text("configuration", &write_cluster(config), None).map_err(InvalidConfig::Problems)?;
+    let read = read_cluster_text("configuration", &write_cluster(config), None)
+        .map_err(InvalidConfig::Problems)?;
     // The cluster owns its version and timings, so no edit can change them.
     let same = ClusterConfig { version: config.version, timing: config.timing, ..read } == *config;
     same.then_some(()).ok_or(InvalidConfig::Inexpressible)

@@ -1,10 +1,10 @@
 //! Application scopes through the API: grants, isolation from the data tiers, promotions and watches.
 
 use super::world::{EAST, WEST, World, caller, config, person};
-use crate::service::ReadQuery;
 use crate::caller::Caller;
 use crate::log::ReplicatedLog;
-use crate::problem::{ApiResult};
+use crate::problem::ApiResult;
+use crate::service::ReadQuery;
 use cryptorun_core::controller::steps::advance;
 use cryptorun_core::model::command::{Command, Found, Initialize};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
@@ -42,12 +42,7 @@ async fn world() -> World {
     world
 }
 
-async fn open(
-    world: &World,
-    who: &Caller,
-    scope: &str,
-    boot: u64,
-) -> ApiResult<SessionOpened> {
+async fn open(world: &World, who: &Caller, scope: &str, boot: u64) -> ApiResult<SessionOpened> {
     let (boot, scope) = (format!("{boot:016x}"), Some(scope.parse().unwrap()));
     let request = OpenSessionRequest { boot, addresses: Default::default(), scope };
     world.service.open_session(who, request).await
@@ -107,7 +102,7 @@ async fn an_application_sees_and_affects_only_its_own_scope() {
     let opened = open(&world, &east, "app/scanner", 2).await.unwrap();
     assert_eq!(opened.directives.iter().map(|it| &it.scope).collect::<Vec<_>>(), [&scanner()]);
     assert_eq!((opened.people, opened.assignment), (None, None));
-    assert_eq!(world.service.sessions( ReadQuery::default()).await.unwrap(), []);
+    assert_eq!(world.service.sessions(ReadQuery::default()).await.unwrap(), []);
     for path in ["/v1/status", "/v1/config", "/v1/audit", "/v1/sessions"] {
         assert_eq!(world.send(&east, "GET", path, "").await.status(), 403, "{path}");
     }

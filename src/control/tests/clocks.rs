@@ -1,7 +1,7 @@
 //! Tests of a node whose host has a wrong wall clock.
 
 use super::scenario::{Scenario, warm};
-use super::world::{EAST};
+use super::world::EAST;
 use crate::log::ReplicatedLog;
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -9,10 +9,9 @@ use cryptorun_core::wire::Problem;
 use cryptorun_platform::clock::Clock;
 use std::time::Duration;
 
-
 #[tokio::test(start_paused = true)]
 async fn status_shows_true_ages_through_a_node_with_a_wrong_clock() {
-    let mut scenario = Scenario::healthy().await;
+    let scenario = Scenario::healthy().await;
     let (now, agreed) = (scenario.world.clock.wall(), scenario.world.log.clock());
     agreed.set_peers(&[2, 3], false);
     [2, 3].into_iter().for_each(|node| agreed.record(node, now, Duration::ZERO));
@@ -41,7 +40,8 @@ async fn status_reports_withheld_candles_throughout_the_quarantine() {
     let line = advice(&scenario).await.unwrap();
     assert!(line.contains("run: cryptorun replication "), "{line}");
     let body = format!(r#"{{"to":"{EAST}"}}"#);
-    let (status, problem) = scenario.world.post::<Problem>("eve", "/v1/cluster/transfer-leader", &body).await;
+    let (status, problem) =
+        scenario.world.post::<Problem>("eve", "/v1/cluster/transfer-leader", &body).await;
     assert!(status == 409 && problem.detail.contains("clock"), "{problem:?}");
 
     scenario.east_ahead_ms = 0;

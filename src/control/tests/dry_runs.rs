@@ -18,8 +18,10 @@ async fn run_all_dry_runs(scenario: &Scenario) -> usize {
                             "kind": kind, "tier": scope.0, "group": scope.1, "to": to, "from": from,
                         });
                         let body = body.to_string();
-                        let answer =
-                            scenario.world.send(&person(who), "POST", "/v1/promotions", &body).await;
+                        let answer = scenario
+                            .world
+                            .send(&person(who), "POST", "/v1/promotions", &body)
+                            .await;
                         assert!(answer.status().as_u16() < 500, "{body}");
                         successes += usize::from(answer.status() == 200);
                     }
@@ -52,7 +54,7 @@ async fn a_dry_run_of_anything_changes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn dry_run_and_real_request_are_refused_alike() {
-    let mut scenario = Scenario::healthy().await;
+    let scenario = Scenario::healthy().await;
     for (who, at) in [("ana", Some("2020-01-10T02:00:00Z")), ("stranger", None)] {
         for dry_run in [true, false] {
             let body = serde_json::json!({

@@ -15,7 +15,7 @@ use cryptorun_core::types::feature::COMMAND_ENCODING_SINCE;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
-    Accepted, ClusterStatus, LateReports, Problem, ReasonRequest, PauseRequest,
+    Accepted, ClusterStatus, LateReports, PauseRequest, Problem, ReasonRequest,
 };
 use cryptorun_platform::clock::Clock;
 use std::collections::BTreeMap;
@@ -64,7 +64,9 @@ async fn follower_fetches_member_progress_unless_the_read_is_stale() {
     let (leader, follower) = pair().await;
     leader.log.connect(&follower.log, false);
     let status = async |consistency: &str| {
-        follower.get::<ClusterStatus>("ana", &format!("/v1/cluster?consistency={consistency}")).await
+        follower
+            .get::<ClusterStatus>("ana", &format!("/v1/cluster?consistency={consistency}"))
+            .await
     };
     let asked = status("linearizable").await;
     let index = leader.log.machine().1;
@@ -131,8 +133,7 @@ async fn pending_renewal_is_resubmitted_when_the_leader_changes() {
     let renew = sessions::renewal(opened.renewed.cluster, opened.renewed.seq + 1);
     leader.log.set_commit_delay(Duration::from_secs(3600));
     let caller = worker(WEST);
-    let renewal =
-        follower.renew(&caller, &opened.renewed.session, renew);
+    let renewal = follower.renew(&caller, &opened.renewed.session, renew);
     let election = async {
         tokio::time::sleep(Duration::from_millis(700)).await;
         follower.log.connect(&next.log, true);
@@ -156,8 +157,11 @@ async fn approvals_are_redirected_to_the_leader() {
     assert_eq!(problem.leader.as_deref(), Some("api-1.example:7400"));
     follower.log.set_leader(None);
     let reason_request = ReasonRequest { reason: Some("no".into()) };
-    let error =
-        follower.service.deny(&person("ana"), None, PromotionId(1), reason_request).await.unwrap_err();
+    let error = follower
+        .service
+        .deny(&person("ana"), None, PromotionId(1), reason_request)
+        .await
+        .unwrap_err();
     assert_eq!(error.status(), 503);
 }
 
@@ -222,7 +226,8 @@ async fn proposals_are_forwarded_in_both_encodings() {
             leader.raise_version().await;
             catch_up(&leader, &follower);
         }
-        let uses_log_encoding = follower.log.machine().0.has_cluster_version(COMMAND_ENCODING_SINCE);
+        let uses_log_encoding =
+            follower.log.machine().0.has_cluster_version(COMMAND_ENCODING_SINCE);
         assert_eq!(uses_log_encoding, version == 3);
         let pause = r#"{"tier":"warm","reason":"new disks","for_ms":60000}"#;
         let (status, _) = follower.post::<Accepted>("eve", "/v1/pauses", pause).await;

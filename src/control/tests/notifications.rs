@@ -106,7 +106,10 @@ async fn traffic_driver_is_reminded_every_minute() {
     let redirects: Vec<_> =
         sent.iter().filter(|(_, it)| it.scope.as_deref() == Some("warm/global")).collect();
     assert!((4..=5).contains(&redirects.len()), "{sent:?}");
-    assert!(redirects.iter().all(|(_, it)| it.id == redirects[0].1.id && it.event == "leads"), "{redirects:?}");
+    assert!(
+        redirects.iter().all(|(_, it)| it.id == redirects[0].1.id && it.event == "leads"),
+        "{redirects:?}"
+    );
     let (machine, _) = scenario.world.log.machine();
     let audited = machine.audit().values().filter(|entry| entry.action == "redirect").count();
     assert_eq!(audited, machine.scopes().values().filter(|it| it.epoch().is_some()).count());
@@ -154,7 +157,8 @@ async fn driver_tests_need_an_operator_and_are_audited() {
     assert_eq!((tried[0].driver.as_str(), tried[0].failed.as_deref()), ("phone", Some("gone")));
     let (machine, _) = world.log.machine();
     let entries = machine.audit().values().filter(|entry| entry.action == "ring");
-    let notifications: Vec<_> = entries.map(|it| format!("{} {} {}", it.actor, it.subject, it.detail)).collect();
+    let notifications: Vec<_> =
+        entries.map(|it| format!("{} {} {}", it.actor, it.subject, it.detail)).collect();
     assert_eq!(notifications.len(), 3, "{notifications:?}");
     assert_eq!(notifications[2], "ana notify test: phone (command) did not take it: gone");
     let sent = world.sent_notices().len();
@@ -163,9 +167,5 @@ async fn driver_tests_need_an_operator_and_are_audited() {
     assert!(problem.detail.contains("known: pager, phone"), "{}", problem.detail);
     let stranger = person("stranger");
     assert_eq!(world.send(&stranger, "POST", path, "").await.status(), 403);
-    assert_eq!(
-        world.sent_notices().len(),
-        sent,
-        "a rejected test sends no notification"
-    );
+    assert_eq!(world.sent_notices().len(), sent, "a rejected test sends no notification");
 }

@@ -136,26 +136,22 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
         ("post", "/v1/regions/{region}/drain") => change(of::<wire::DrainRequest>),
         ("delete", "/v1/regions/{region}/drain") => no_body(),
         ("get", "/v1/regions/{region}/failover") => read(of::<wire::RegionFailover>),
-        ("post", "/v1/regions/{region}/failover") => {
-            change(of::<wire::RegionFailoverRequest>)
-        }
+        ("post", "/v1/regions/{region}/failover") => change(of::<wire::RegionFailoverRequest>),
         ("get", "/v1/sessions") => read(list::<wire::SessionStatus>),
-        ("post", "/v1/sessions") => exchange(of::<wire::OpenSessionRequest>, of::<wire::SessionOpened>),
+        ("post", "/v1/sessions") => {
+            exchange(of::<wire::OpenSessionRequest>, of::<wire::SessionOpened>)
+        }
         ("post", "/v1/sessions/{id}/renew") => {
             exchange(of::<wire::RenewRequest>, of::<wire::RenewAnswer>).with_query(RENEW)
         }
         ("post", "/v1/sessions/{id}/comparisons") => change(of::<ComparedTrades>),
-        ("post", "/v1/sessions/{id}/acts") => {
-            change(of::<DataAct>)
-        }
+        ("post", "/v1/sessions/{id}/acts") => change(of::<DataAct>),
         ("post", "/v1/sessions/{id}/release") => change(of::<wire::ReleaseRequest>),
         ("post", "/v1/sessions/{id}/handover") => change(of::<wire::HandoverRequest>),
         ("delete", "/v1/sessions/{id}") => no_body(),
         ("get", "/v1/sessions/{id}/directives") => read(events).with_query(&[]),
         ("get", "/v1/leases") => read(events).with_query(WATCH),
-        ("post", "/v1/promotions") => {
-            exchange(of::<wire::PromotionRequest>, dry_run_or_accepted)
-        }
+        ("post", "/v1/promotions") => exchange(of::<wire::PromotionRequest>, dry_run_or_accepted),
         ("get", "/v1/promotions") => read(list::<wire::PromotionStatus>),
         ("get", "/v1/promotions/{id}") => read(of::<wire::PromotionStatus>),
         (
@@ -173,13 +169,17 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
         ) => change(of::<wire::ReasonRequest>),
         ("post", "/v1/pauses") => change(of::<wire::PauseRequest>),
         ("delete", "/v1/pauses") => no_body().with_query(SCOPE),
-        ("post", "/v1/simulations") => exchange(of::<wire::SimulationRequest>, of::<wire::Simulation>),
+        ("post", "/v1/simulations") => {
+            exchange(of::<wire::SimulationRequest>, of::<wire::Simulation>)
+        }
         ("get", "/v1/incident") => read(of::<wire::Incident>).with_query(WINDOW),
         ("get", "/v1/requests/{key}") => read(of::<Request>),
         ("get", "/v1/refusals") => read(of::<wire::Refusals>).with_query(REFUSALS),
         ("get", "/v1/explain") => read(of::<wire::Explanation>).with_query(EXPLAIN),
         ("get", "/v1/notify") => read(of::<wire::NotifyStatus>),
-        ("post", "/v1/notify/test") => exchange(of::<wire::NotifyTestRequest>, list::<wire::DriverTried>),
+        ("post", "/v1/notify/test") => {
+            exchange(of::<wire::NotifyTestRequest>, list::<wire::DriverTried>)
+        }
         ("get", "/v1/audit") => read(of::<wire::AuditPage>).with_query(AUDIT),
         ("get", "/v1/audit/verify") => read(of::<wire::AuditVerdict>),
         ("get", "/v1/audit/checkpoint") => read(of::<Signed>),
@@ -193,9 +193,7 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
         ("post", "/v1/cluster/members") => change(of::<wire::AddMemberRequest>),
         ("delete", "/v1/cluster/members/{node}") => no_body(),
         ("get", "/v1/cluster/node") => read(of::<wire::NodeStatus>).with_query(&[]),
-        ("get", "/v1/cluster/certs") => {
-            read(list::<wire::NodeCredentials>).with_query(&[])
-        }
+        ("get", "/v1/cluster/certs") => read(list::<wire::NodeCredentials>).with_query(&[]),
         ("get", "/v1/certs") => read(of::<wire::Credentials>).with_query(&[]),
         ("get", "/v1/cluster/nodes") => read(list::<wire::NodeSeen>).with_query(&[]),
         ("post", "/v1/cluster/snapshot") => no_body(),
@@ -208,9 +206,7 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
         ("get", "/v1/reconciliations") => read(list::<Reconciliation>),
         ("post", "/v1/reconciliations") => change(of::<wire::ReconcileRequest>),
         ("get", "/v1/config") => read(of::<ClusterConfig>),
-        ("post", "/v1/config/diff") => {
-            exchange(of::<ClusterConfig>, list::<Edit>)
-        }
+        ("post", "/v1/config/diff") => exchange(of::<ClusterConfig>, list::<Edit>),
         ("get", "/v1/rules") => read(list::<wire::RuleStatus>),
         ("get", "/v1/rules/{id}") => read(of::<wire::RuleStatus>),
         ("post", "/v1/rules") => change(of::<wire::RuleRequest>),
@@ -250,7 +246,12 @@ fn build() -> Value {
     })
 }
 
-fn operation(route: &Route, route_schema: &RouteSchema, problem: &Value, schemas: &mut Schemas) -> Value {
+fn operation(
+    route: &Route,
+    route_schema: &RouteSchema,
+    problem: &Value,
+    schemas: &mut Schemas,
+) -> Value {
     let need = match route.need {
         Permission::Any => "any certificate of this cluster".to_owned(),
         Permission::Role(role) => format!("role {role}"),
@@ -334,7 +335,12 @@ fn operation_id(route: &Route) -> String {
 #[test]
 fn every_route_has_a_shape_and_every_reference_a_schema() {
     for route in ROUTES {
-        assert!(route_schema(route.method, route.path).is_some(), "{} {}", route.method, route.path);
+        assert!(
+            route_schema(route.method, route.path).is_some(),
+            "{} {}",
+            route.method,
+            route.path
+        );
     }
     let document = build();
     let known: BTreeSet<&String> =

@@ -61,10 +61,7 @@ async fn idempotency_key_applies_once_and_rejects_a_different_body() {
     assert_eq!((status, known.index), (200, first.index));
     assert_eq!(known.answer, Ok(Outcome::Done));
     // A user cannot see another user's idempotency key.
-    assert_eq!(
-        world.send(&person("ben"), "GET", "/v1/requests/k-1", "").await.status(),
-        404
-    );
+    assert_eq!(world.send(&person("ben"), "GET", "/v1/requests/k-1", "").await.status(), 404);
     assert_eq!(world.service.pause(&ana, Some("a b"), pause(1)).await.unwrap_err().status(), 400);
 }
 

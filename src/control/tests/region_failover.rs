@@ -1,14 +1,13 @@
 //! Tests that one request per approver fails over all scopes of a lost region.
 
 use super::scenario::{Scenario, warm};
-use super::world::{EAST};
+use super::world::EAST;
 use cryptorun_core::controller::region_failover::FailoverTarget;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{RegionFailover, RegionFailoverRequest};
 use serde_json::Value;
 
 const PATH: &str = "/v1/regions/us-east/failover";
-
 
 async fn plan(scenario: &Scenario) -> RegionFailover {
     scenario.world.get("ana", PATH).await
@@ -44,7 +43,9 @@ async fn two_users_fail_a_region_over_and_each_counts_once() {
     }
     assert_eq!(approve(&scenario, "ben", &shown).await.0, 200);
     scenario.advance(20).await;
-    let assigned =
-        scenario.world.service.read_machine(|machine, _| machine.scopes()[&warm()].assigned.clone());
+    let assigned = scenario
+        .world
+        .service
+        .read_machine(|machine, _| machine.scopes()[&warm()].assigned.clone());
     assert_eq!(assigned, target(&mut shown).to);
 }

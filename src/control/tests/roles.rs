@@ -4,7 +4,7 @@ use super::openapi::examples;
 use super::world::{EAST, World, caller, config, person, worker};
 use crate::caller::{Caller, Permission};
 use crate::http::{ROUTES, route};
-use crate::problem::{ApiResult};
+use crate::problem::ApiResult;
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::users::{Actor, Grant, Person, Role};
@@ -106,9 +106,11 @@ fn bootstrap_route_access(who: &Caller, path: &str) -> Option<bool> {
 async fn limited_role_covers_only_its_tier_and_target() {
     let world = World::initialized().await;
     let ask = |to: &str| format!(r#"{{"tier":"warm","to":"{to}","dry_run":false,"reason":"x"}}"#);
-    let (status, problem) = world.post::<Problem>("oncall", "/v1/promotions", &ask("eu-west")).await;
+    let (status, problem) =
+        world.post::<Problem>("oncall", "/v1/promotions", &ask("eu-west")).await;
     assert_eq!((status, problem.name()), (403, "not_allowed"));
-    let (status, _) = world.post::<serde_json::Value>("oncall", "/v1/promotions", &ask("us-west")).await;
+    let (status, _) =
+        world.post::<serde_json::Value>("oncall", "/v1/promotions", &ask("us-west")).await;
     assert_ne!(status, 403);
 }
 

@@ -28,39 +28,15 @@ async fn invalid_requests_get_problem_documents() {
         ("GET", "/v1/nothing", "", 404, "not_found", "/v1/openapi.json"),
         ("PUT", "/v1/status", "", 405, "method_not_allowed", "PUT"),
         ("POST", "/v1/promotions", "{", 400, "bad_request", "EOF"),
-        (
-            "POST",
-            "/v1/promotions", unknown_field,
-            400,
-            "bad_request",
-            "`x`",
-        ),
-        (
-            "POST",
-            "/v1/promotions", misspelled_region,
-            400,
-            "bad_request",
-            "Did you mean us-west?",
-        ),
-        (
-            "POST",
-            "/v1/promotions", unknown_scope,
-            404,
-            "no_scope",
-            "warm/global",
-        ),
+        ("POST", "/v1/promotions", unknown_field, 400, "bad_request", "`x`"),
+        ("POST", "/v1/promotions", misspelled_region, 400, "bad_request", "Did you mean us-west?"),
+        ("POST", "/v1/promotions", unknown_scope, 404, "no_scope", "warm/global"),
         ("GET", "/v1/explain?tier=tepid&target=us-west", "", 400, "bad_request", "tepid"),
         ("GET", "/v1/promotions/7", "", 400, "bad_request", "P-7"),
         ("GET", "/v1/promotions/P-9", "", 404, "no_promotion", "P-9"),
         ("GET", "/v1/status?consistency=maybe", "", 400, "bad_request", "maybe"),
         ("GET", "/v1/requests/none", "", 404, "not_found", "none"),
-        (
-            "POST",
-            "/v1/pauses", blank_reason,
-            400,
-            "reason_missing",
-            "a pause",
-        ),
+        ("POST", "/v1/pauses", blank_reason, 400, "reason_missing", "a pause"),
     ] {
         let response = world.send(&person("ana"), method, path, body).await;
         let media_type = &response.headers()["content-type"];

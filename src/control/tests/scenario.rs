@@ -2,8 +2,8 @@
 //! and the simulation of the recorded history.
 
 use super::world::{EAST, WEST, World, caller, config, person, simulation, worker};
-use crate::service::simulate_offline;
 use crate::log::{Proposal, ReplicatedLog, read_machine};
+use crate::service::simulate_offline;
 use crate::{controller, recorder};
 use cryptorun_core::controller::directive::{Directive, Want};
 use cryptorun_core::model::command::{Command, Report};
@@ -117,9 +117,7 @@ impl Scenario {
     pub async fn restart_region(&mut self, region: &str) {
         self.silent = None;
         self.silent_for = 0;
-        if let Some(fake) =
-            self.workers.iter_mut().find(|fake| fake.region == region)
-        {
+        if let Some(fake) = self.workers.iter_mut().find(|fake| fake.region == region) {
             let mut had = std::mem::take(&mut fake.report.scopes);
             *fake = FakeWorker::start(&self.world, fake.region).await;
             had.values_mut().for_each(|sink| sink.role = Role::Replica);
@@ -167,7 +165,8 @@ impl Scenario {
             (sink.end, sink.rows, sink.sealed_at) = (end, rows, at);
         }
         fake.seq += 1;
-        let request = RenewRequest { cluster: ClusterId(7), seq: fake.seq, report: fake.report.clone() };
+        let request =
+            RenewRequest { cluster: ClusterId(7), seq: fake.seq, report: fake.report.clone() };
         let session = SessionKey { worker: format!("w-{}", fake.region).into(), boot: 1 };
         let response = self.world.renew(&worker(fake.region), &session, request).await.unwrap();
         fake.apply_directives(&response.directives, wall);
@@ -180,7 +179,8 @@ impl Scenario {
             let down = Path::down(Millis::secs(self.silent_for));
             let path = |to: &str| if Some(to) == silent { down } else { Path::up(70_000) };
             let others = REGIONS.iter().filter(|(_, other)| other != region);
-            let paths: BTreeMap<RegionName, Path> = others.map(|(_, other)| ((*other).into(), path(other))).collect();
+            let paths: BTreeMap<RegionName, Path> =
+                others.map(|(_, other)| ((*other).into(), path(other))).collect();
             let east = (EAST.into(), Offset { ms: self.east_ahead_ms, within_ms: 35 });
             let offsets =
                 (*region != EAST && self.east_ahead_ms != 0).then_some(east).into_iter().collect();

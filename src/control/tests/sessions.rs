@@ -99,7 +99,10 @@ async fn directives_are_pushed_when_they_change_and_only_then() {
     world.service.open_session(&worker(EAST), open()).await.unwrap();
     let mut sets = world.service.directives(&worker(EAST), key(EAST)).unwrap();
     assert!(matches!(sets.recv().await.unwrap()[0].want, Want::Replica { .. }));
-    tokio::spawn(crate::controller::control(world.log.clone(), world.service.deps().platform.clone()));
+    tokio::spawn(crate::controller::control(
+        world.log.clone(),
+        world.service.deps().platform.clone(),
+    ));
     // The worker's sink is reported by its renewal; the controller then reserves a first token.
     let mut report = WorkerReport::default();
     report.scopes.insert("warm/global".parse().unwrap(), Default::default());
@@ -131,8 +134,7 @@ async fn two_regions_may_each_have_a_worker_of_the_same_id() {
     world.service.open_session(&west, later).await.unwrap();
     let (session, cluster) = (opened.renewed.session, opened.renewed.cluster);
     let renew = renewal(cluster, 1);
-    let taken =
-        world.renew(&west, &session, renew.clone()).await;
+    let taken = world.renew(&west, &session, renew.clone()).await;
     let refused = taken.unwrap_err().to_string();
     assert!(refused.contains("us-west-2/w1 may not act for worker us-east-1/w1"), "{refused}");
     assert!(world.service.directives(&west, session.clone()).is_err());

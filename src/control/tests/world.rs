@@ -1,14 +1,14 @@
 //! Test fixture: a cluster on one node, with users, workers and a manual clock.
 
 use super::solo_log::SoloLog;
-use crate::service::{Service, ServiceDeps, KnownVersions, PeerAddress};
 use crate::caller::Caller;
 use crate::drivers::{DeliveryError, NotificationSender, redacted_destination};
 use crate::history::ReportHistory;
 use crate::http::{Limiter, dispatcher};
 use crate::log::{Proposal, ReplicatedLog};
 use crate::peer_rpc::PeerHandler;
-use crate::problem::{ApiResult};
+use crate::problem::ApiResult;
+use crate::service::{KnownVersions, PeerAddress, Service, ServiceDeps};
 use crate::settings::read_cluster_text;
 use crate::watch::LeaseWatch;
 use axum::Router;
@@ -68,7 +68,8 @@ pub(crate) fn config() -> ClusterConfig {
     config.name = "test".to_owned();
     // These clusters start at version 1.
     config.market = Default::default();
-    let driver = |name: &str| (name.into(), driver(Way::Command { argv: vec![format!("/bin/{name}")] }));
+    let driver =
+        |name: &str| (name.into(), driver(Way::Command { argv: vec![format!("/bin/{name}")] }));
     let level = |after, name: &str| EscalationLevel { after, ring: vec![name.into()] };
     config.notify = Notify {
         drivers: ["pager", "phone"].map(driver).into(),
@@ -189,7 +190,7 @@ impl World {
         self.log.initialize(BTreeMap::new()).await.unwrap();
         let config = self.config.clone();
         self.as_eve(Command::Found(Found { id: ClusterId(7), config })).await;
-        self.api.deps().leases.follow(self.log.clone(), &TokioSpawn);
+        self.service.deps().leases.follow(self.log.clone(), &TokioSpawn);
     }
 
     /// Raises the cluster version to this build's, which the initializing admin may do without approval.
@@ -246,8 +247,13 @@ impl World {
     }
 
     /// Renews a session as a worker that has no directives or user table yet.
-    pub async fn renew(&self, who: &Caller, session: &SessionKey, request: RenewRequest) -> ApiResult<RenewAnswer> {
-        self.api.renew(who, session.clone(), request, KnownVersions::default()).await
+    pub async fn renew(
+        &self,
+        who: &Caller,
+        session: &SessionKey,
+        request: RenewRequest,
+    ) -> ApiResult<RenewAnswer> {
+        self.service.renew(who, session.clone(), request, KnownVersions::default()).await
     }
 
     /// Returns the driver and the notice of every delivery so far.

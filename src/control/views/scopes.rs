@@ -18,7 +18,7 @@ use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Candidate, ForkStatus, ScopeStatus, SinkStatus};
 use cryptorun_platform::lock;
 use std::collections::BTreeMap;
-use std::sync::{Mutex};
+use std::sync::Mutex;
 
 /// Each region's sink of a scope: the reporting session and its report.
 pub type RegionSinks<'m> = BTreeMap<RegionName, (&'m Session, &'m ScopeReport)>;
