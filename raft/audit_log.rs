@@ -65,7 +65,7 @@ impl AuditLog {
         dir: &Path,
         owner: Owner,
         segment_bytes: Option<u64>,
-        driver: WriterMode,
+        writer_mode: WriterMode,
     ) -> Result<Self, RaftStartError> {
         let mut settings = Settings::new(owner);
         settings.segment_bytes = segment_bytes.unwrap_or(SEGMENT_BYTES);
@@ -77,7 +77,7 @@ impl AuditLog {
             Ok(seq) => state.record_replayed(seq, record.at),
             Err(source) => bad = bad.take().or(Some((record.at, source))),
         };
-        let log = SegmentedLog::open_with(disk, dir, settings, driver, replay)?;
+        let log = SegmentedLog::open_with(disk, dir, settings, writer_mode, replay)?;
         if let Some((LogOffset { segment, offset }, source)) = bad {
             return Err(RaftStartError::Undecodable { path, segment, offset, source });
         }

@@ -83,7 +83,7 @@ impl MemberDisks {
     }
 
     /// Returns the id of the disk that a member joined with.
-    pub fn of(&self, node: u64) -> Option<DiskId> {
+    pub fn joined_with(&self, node: u64) -> Option<DiskId> {
         self.members.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 
@@ -91,7 +91,7 @@ impl MemberDisks {
     pub fn add_envelope(&self, to: u64, body: &[u8]) -> Bytes {
         let mut message = BytesMut::with_capacity(ENVELOPE_BYTES + body.len());
         message.put_u64(self.own.0);
-        message.put_u64(self.of(to).map_or(0, DiskId::number));
+        message.put_u64(self.joined_with(to).map_or(0, DiskId::number));
         message.put_slice(body);
         message.freeze()
     }
@@ -102,7 +102,7 @@ impl MemberDisks {
             return Err(WrongDisk::NoEnvelope);
         }
         let shown = DiskId::new(message.get_u64()).ok_or(WrongDisk::NoEnvelope)?;
-        if let Some(joined) = self.of(node).filter(|joined| *joined != shown) {
+        if let Some(joined) = self.joined_with(node).filter(|joined| *joined != shown) {
             return Err(WrongDisk::Sender { node, shown, joined });
         }
         match DiskId::new(message.get_u64()) {

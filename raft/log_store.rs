@@ -62,7 +62,7 @@ impl PurgeGate for NoGate {
 #[derive(Clone)]
 pub struct LogStore {
     log: SegmentedLog,
-    memory: Arc<Mutex<LogCache>>,
+    cache: Arc<Mutex<LogCache>>,
     gate: Arc<dyn PurgeGate>,
     clock: Option<Arc<dyn Clock>>,
 }
@@ -105,27 +105,27 @@ impl LogStore {
         dir: &Path,
         owner: Owner,
         segment_bytes: Option<u64>,
-        driver: WriterMode,
+        writer_mode: WriterMode,
         gate: Arc<dyn PurgeGate>,
         new_disk_id: DiskId,
     ) -> Result<Self, RaftStartError> {
-        let memory = Arc::new(Mutex::new(LogCache::new(new_disk_id)));
+        let cache = Arc::new(Mutex::new(LogCache::new(new_disk_id)));
         let mut settings = Settings::new(owner);
         // A commit waits for consecutive syncs, and bypassing the page cache shortens each of them.
         settings.sync = SyncMode::Direct;
         settings.segment_bytes = segment_bytes.unwrap_or(SEGMENT_BYTES);
-        let restated = memory.clone();
+        let shared_cache = cache.clone();
         settings.at_segment_start = Some(Arc::new(move |batch: &mut BatchBuffer| {
-            for record in lock(&restated).segment_preamble() {
+            for record in lock(&shared_cache).segment_preamble() {
                 let mut body = Vec::with_capacity(64);
                 encode_record(&mut body, &record);
                 batch.push(KIND, &body);
             }
         }));
         let display_path = disk.display_path(dir);
-        let (log, records) = SegmentedLog::open(disk, dir, settings, driver)?;
-        let has_disk_id = lock(&memory).replay(&records, &display_path)?;
-        let store = Self { log, memory, gate, clock: None };
+        let (log, records) = SegmentedLog::open(disk, dir, settings, writer_mode)?;
+        let has_disk_id = lock(&cache).replay(&records, &display_path)?;
+        let store = Self { log, cache, gate, clock: None };
         if !has_disk_id {
             store.append_unsynced(&LogRecord::Disk(new_disk_id)); // Queued before any vote or entry under this id.
         }
@@ -134,22 +134,22 @@ impl LogStore {
 
     /// Returns the disk id, which was assigned when the log was created.
     pub fn disk(&self) -> DiskId {
-        lock(&self.memory).disk
+        lock(&self.cache).disk
     }
 
     /// Returns the last saved vote.
     pub(crate) fn vote(&self) -> Option<Vote> {
-        lock(&self.memory).vote
+        lock(&self.cache).vote
     }
 
     /// Returns the number of batches that each node's log is known to have synced.
     pub(crate) fn peer_batches(&self) -> BTreeMap<u64, u64> {
-        lock(&self.memory).peer_batches.clone()
+        lock(&self.cache).peer_batches.clone()
     }
 
     /// Records the number of batches that a node's log has synced. The record becomes durable with the next sync.
     pub(crate) fn set_peer_batches(&self, node: u64, batches: u64) {
-        let before = lock(&self.memory).peer_batches.insert(node, batches);
+        let before = lock(&self.cache).peer_batches.insert(node, batches);
         if before.unwrap_or_default() != batches {
             self.append_unsynced(&LogRecord::Peer { node, batches });
         }
@@ -161,7 +161,7 @@ impl LogStore {
     }
 
     pub(crate) fn append_times(&self) -> AppendTimes {
-        AppendTimes(self.memory.clone())
+        AppendTimes(self.cache.clone())
     }
 
     /// Returns the underlying segment log, for monitoring and closing.
@@ -171,22 +171,22 @@ impl LogStore {
 
     /// Returns the log id at `index`, if that entry is in the log or is the last purged one.
     pub fn log_id(&self, index: u64) -> Option<LogId> {
-        let memory = lock(&self.memory);
-        match &memory.purged {
+        let cache = lock(&self.cache);
+        match &cache.purged {
             Some(purged) if purged.index == index => Some(*purged),
-            _ => memory.entry(index).map(|cached| cached.entry.log_id),
+            _ => cache.entry(index).map(|cached| cached.entry.log_id),
         }
     }
 
     /// Returns up to [`APPEND_ENTRIES_MAX`] entries, starting at `index`.
     pub fn entries_from(&self, index: u64) -> Vec<LogEntry> {
-        lock(&self.memory).range(index, index.saturating_add(APPEND_ENTRIES_MAX))
+        lock(&self.cache).range(index, index.saturating_add(APPEND_ENTRIES_MAX))
     }
 
     /// Returns the ids of the last entry and of the last purged entry.
     pub fn last_and_purged(&self) -> (Option<LogId>, Option<LogId>) {
-        let memory = lock(&self.memory);
-        (memory.last(), memory.purged)
+        let cache = lock(&self.cache);
+        (cache.last(), cache.purged)
     }
 
     async fn append_durable(&self, record: &LogRecord) -> io::Result<()> {
@@ -329,11 +329,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
-        Ok(lock(&self.memory).range(from, to))
+        Ok(lock(&self.cache).range(from, to))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(lock(&self.memory).vote)
+        Ok(lock(&self.cache).vote)
     }
 }
 
@@ -350,18 +350,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        lock(&self.memory).vote = Some(*vote);
+        lock(&self.cache).vote = Some(*vote);
         self.append_durable(&LogRecord::Vote(*vote)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        lock(&self.memory).committed = committed;
+        lock(&self.cache).committed = committed;
         self.append_unsynced(&LogRecord::Committed(committed));
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(lock(&self.memory).committed)
+        Ok(lock(&self.cache).committed)
     }
 
     async fn append<I>(&mut self, entries: I, done: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -378,7 +378,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let appended_at = self.clock.as_ref().map(|it| it.boot());
             let cached =
                 entries.into_iter().map(|entry| CachedEntry { entry, segment, appended_at });
-            lock(&self.memory).entries.extend(cached);
+            lock(&self.cache).entries.extend(cached);
         }
         let done = Box::new(move |result| done.io_completed(result));
         self.log.append(KIND, |out| *out = body, Some(done));
@@ -386,15 +386,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, id: Option<LogId>) -> Result<(), io::Error> {
-        lock(&self.memory).truncate_after(id);
+        lock(&self.cache).truncate_after(id);
         self.append_durable(&LogRecord::Truncate(id)).await
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
         self.gate.prepare_purge(id).await?;
-        lock(&self.memory).purge(id);
+        lock(&self.cache).purge(id);
         self.append_durable(&LogRecord::Purge(id)).await?;
-        let oldest = lock(&self.memory).entries.front().map(|cached| cached.segment);
+        let oldest = lock(&self.cache).entries.front().map(|cached| cached.segment);
         // The current segment contains the purge mark, either as a record or in its preamble.
         let keep = oldest.unwrap_or(u64::MAX).min(self.log.current_segment());
         self.log.remove_segments_below(keep).map(drop)

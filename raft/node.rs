@@ -130,10 +130,10 @@ pub struct Members {
 
 /// A purge gate that is set later, because the log is opened before the state machine that acts as its gate.
 #[derive(Default)]
-struct LateGate(OnceLock<Arc<dyn PurgeGate>>);
+struct DeferredPurgeGate(OnceLock<Arc<dyn PurgeGate>>);
 
 #[async_trait]
-impl PurgeGate for LateGate {
+impl PurgeGate for DeferredPurgeGate {
     async fn prepare_purge(&self, id: LogId) -> io::Result<()> {
         let gate = self.0.get().ok_or_else(|| io::Error::other("the node is still starting"))?;
         gate.prepare_purge(id).await
@@ -157,10 +157,10 @@ impl Node {
     ) -> Result<Self, RaftStartError> {
         let config = settings.openraft_config()?;
         let (disk, dir) = (&platform.disk, &settings.dir);
-        let gate = Arc::new(LateGate::default());
+        let gate = Arc::new(DeferredPurgeGate::default());
         let open_logs = || {
             let (owner, bytes) = (settings.owner(), settings.segment_bytes);
-            let (id, mode) = (DiskId::generate(&*platform.random), settings.driver(&platform));
+            let (id, mode) = (DiskId::generate(&*platform.random), settings.writer_mode(&platform));
             let (path, gate) = (dir.join("log"), gate.clone());
             let log = LogStore::open(disk.clone(), &path, owner, bytes, mode.clone(), gate, id)?;
             let audit = AuditLog::open(disk.clone(), &dir.join("audit"), owner, bytes, mode)?;
@@ -185,13 +185,14 @@ impl Node {
             probe: settings.probe.clone(),
         };
         let machine = StateMachine::open(parts, &log)?;
-        if let Some(joined) = disks.of(settings.id).filter(|joined| *joined != disks.own()) {
+        if let Some(joined) = disks.joined_with(settings.id).filter(|joined| *joined != disks.own())
+        {
             let own = disks.own();
             return Err(RaftStartError::OtherDisk { node: settings.id, own, joined });
         }
         let peers: Arc<dyn Peers> = Arc::new(DiskPeers { peers, disks: disks.clone() });
         drop(gate.0.set(machine.gate()));
-        let promise = VotePromise::of(settings.id, log.vote(), &settings.timing);
+        let promise = VotePromise::at_start(settings.id, log.vote(), &settings.timing);
         let applied = machine.inner().applied.subscribe();
         let recovery =
             Recovery::new(settings.id, log.clone(), peers.clone(), applied, &settings.timing);

@@ -66,10 +66,10 @@ pub async fn is_claim_durable(
     disk: Arc<dyn Disk>,
     dir: &Path,
     owner: Owner,
-    driver: WriterMode,
+    writer_mode: WriterMode,
 ) -> Result<bool, RaftStartError> {
     let snapshots = Snapshots::open(disk.clone(), &dir.join("snapshots"))?;
-    let mut log = open_log(disk, dir, owner, driver)?;
+    let mut log = open_log(disk, dir, owner, writer_mode)?;
     Ok(match claim {
         DurabilityClaim::Entry(id) => {
             let (_, purged) = log.last_and_purged();
@@ -96,19 +96,19 @@ pub fn remembered_batches(
     disk: Arc<dyn Disk>,
     dir: &Path,
     owner: Owner,
-    driver: WriterMode,
+    writer_mode: WriterMode,
 ) -> Result<u64, RaftStartError> {
-    Ok(open_log(disk, dir, owner, driver)?.peer_batches().remove(&peer).unwrap_or_default())
+    Ok(open_log(disk, dir, owner, writer_mode)?.peer_batches().remove(&peer).unwrap_or_default())
 }
 
 fn open_log(
     disk: Arc<dyn Disk>,
     dir: &Path,
     owner: Owner,
-    driver: WriterMode,
+    writer_mode: WriterMode,
 ) -> Result<LogStore, RaftStartError> {
     // A copy of an initialized disk has an id already.
     let new_disk_id = DiskId::generate(&SeededRandom::new(0));
     let (dir, gate) = (dir.join("log"), Arc::new(NoGate));
-    LogStore::open(disk, &dir, owner, Some(256 << 10), driver, gate, new_disk_id)
+    LogStore::open(disk, &dir, owner, Some(256 << 10), writer_mode, gate, new_disk_id)
 }

@@ -132,7 +132,7 @@ impl Recovery {
     /// Responds to a peer's message.
     pub async fn respond(&self, node: &Inner, peer: u64, request: &Progress) -> Progress {
         self.receive(peer, request);
-        let floor = if request.wants_floor { floor_of(node).await } else { None };
+        let floor = if request.wants_floor { confirmed_floor(node).await } else { None };
         Progress { floor, ..self.message(peer) }
     }
 
@@ -245,7 +245,7 @@ pub(crate) async fn run(node: Arc<Inner>) {
                 // This node can be the leader here only if the peer that remembers its count was offline during the
                 // election.
                 let floor = match floors.into_iter().flatten().next() {
-                    None => floor_of(&node).await,
+                    None => confirmed_floor(&node).await,
                     found => found,
                 };
                 lock(&recovery.state).phase = floor.map_or(Phase::Fenced, Phase::CatchingUp);
@@ -269,7 +269,7 @@ fn peers_of(node: &Inner) -> BTreeSet<u64> {
 }
 
 /// Returns this node's vote and last log id, if a quorum confirms now that it is the leader.
-async fn floor_of(node: &Inner) -> Option<Floor> {
+async fn confirmed_floor(node: &Inner) -> Option<Floor> {
     let vote =
         node.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == node.id)?;
     node.confirm_leadership(false).await.ok()?;

@@ -26,7 +26,7 @@ const AUDIT_ENTRIES_MAX: usize = 1000;
 /// Maximum number of append requests queued for openraft, per stream.
 const QUEUED_APPENDS_MAX: usize = 64;
 
-const NOT_CURRENT: &str = "its disk is not known to be current";
+const DISK_NOT_CURRENT: &str = "its disk is not known to be current";
 
 /// Handles all calls and streams from peers.
 pub(crate) struct PeerService {
@@ -82,7 +82,7 @@ impl PeerService {
         let recovery = &self.node.recovery;
         match recovery.check_with(from).await && recovery.may_vote() {
             true => Ok(()),
-            false => Err(NOT_CURRENT.into()),
+            false => Err(DISK_NOT_CURRENT.into()),
         }
     }
 
@@ -152,7 +152,7 @@ impl Service for PeerService {
                 Self::ensure_vote_matches_sender(from, &chunk.vote)?;
                 let recovery = &self.node.recovery;
                 if !(recovery.check_with(from).await && recovery.may_follow(&chunk.vote)) {
-                    return Err(NOT_CURRENT.into());
+                    return Err(DISK_NOT_CURRENT.into());
                 }
                 rpc::encode_chunk_reply(&self.receive_chunk(from, chunk).await?)
             }

@@ -71,7 +71,7 @@ impl RaftSettings {
         }
     }
 
-    pub(crate) fn driver(&self, platform: &Platform) -> WriterMode {
+    pub(crate) fn writer_mode(&self, platform: &Platform) -> WriterMode {
         match &self.io {
             IoMode::Threads => WriterMode::Thread,
             IoMode::Tasks(sync_delay) => {

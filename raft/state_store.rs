@@ -193,7 +193,7 @@ fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
 
 /// Frees the memory that sled has replaced. sled leaves that to `crossbeam`'s epoch collector, which frees some garbage
 /// only on every 128th batch. Two minutes of thousands of changes per second would accumulate hundreds of megabytes.
-fn free_replaced(changes: usize) {
+fn free_replaced_memory(changes: usize) {
     /// One flush frees at most 8 bags of 64 objects, and each change replaces a few objects.
     const CHANGES_PER_FLUSH: usize = 64;
     /// An object that is replaced now can be freed two epochs later.
@@ -232,7 +232,7 @@ impl StateStore for SledStore {
         self.with_db(|db| {
             db.apply_batch(batch)?;
             db.flush()?; // Otherwise an exiting process loses half a second of writes.
-            free_replaced(count);
+            free_replaced_memory(count);
             Ok(())
         })
     }

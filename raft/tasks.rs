@@ -112,10 +112,10 @@ async fn tick(node: Arc<Inner>) {
             drop(node.raft.trigger().transfer_leader(to).await);
             continue;
         }
-        if let Some(short) = node.no_space()
+        if let Some(shortage) = node.no_space()
             && let Some(to) = node.best_successor()
         {
-            tracing::error!(%short, to, "disk is full; transferring leadership");
+            tracing::error!(short = %shortage, to, "disk is full; transferring leadership");
             drop(node.raft.trigger().transfer_leader(to).await);
         }
         if node.machine.inner().with_machine(needs_ticks) {
@@ -237,9 +237,9 @@ async fn fetch_audit_entries(node: &Inner, peer: u64, range: Range<u64>) -> io::
     let body = rpc::encode_audit_fetch(range.start, count).map_err(io::Error::other)?;
     let response = node.peers.call(peer, lane::AUDIT, body.into(), AUDIT_FETCH_TIMEOUT).await;
     let response = response.map_err(io::Error::other)?;
-    let mut bodies = rpc::decode_audit_entries(&response).map_err(io::Error::other)?;
-    bodies.retain(|entry| range.contains(&entry.seq));
-    if bodies.is_empty() {
+    let mut entries = rpc::decode_audit_entries(&response).map_err(io::Error::other)?;
+    entries.retain(|entry| range.contains(&entry.seq));
+    if entries.is_empty() {
         return Err(io::Error::other("it has none"));
     }
     let begins = node.machine.inner().with_machine(|machine| machine.audit_start().end);
@@ -250,8 +250,8 @@ async fn fetch_audit_entries(node: &Inner, peer: u64, range: Range<u64>) -> io::
             None => return Err(io::Error::other(format!("entry {last} is not here"))),
         },
     };
-    audit::verify(start, &bodies)
+    audit::verify(start, &entries)
         .map_err(|seq| io::Error::other(format!("entry {seq} does not fit the chain")))?;
-    node.machine.inner().audit.put(bodies);
+    node.machine.inner().audit.put(entries);
     Ok(())
 }

@@ -21,7 +21,7 @@ pub(crate) struct VotePromise {
 
 impl VotePromise {
     /// Returns the promise of a node that starts now with `vote` on its disk.
-    pub fn of(node: u64, vote: Option<Vote>, timing: &Timing) -> Self {
+    pub fn at_start(node: u64, vote: Option<Vote>, timing: &Timing) -> Self {
         let follows = vote.is_some_and(|vote| vote.committed && vote.leader_id.node_id != node);
         Self { until: follows.then(|| Instant::now() + timing.election_max.to_duration()) }
     }
@@ -44,9 +44,9 @@ mod tests {
         let other = RequestVote::new(Vote::new(8, 3), None);
         let handed_over = RequestVote { leadership_transfer: true, ..other.clone() };
         for vote in [None, Some(Vote::new(7, 2)), Some(followed(1))] {
-            assert!(!VotePromise::of(1, vote, &timing).forbids(&other), "{vote:?}");
+            assert!(!VotePromise::at_start(1, vote, &timing).forbids(&other), "{vote:?}");
         }
-        let promise = VotePromise::of(1, Some(followed(2)), &timing);
+        let promise = VotePromise::at_start(1, Some(followed(2)), &timing);
         assert!(promise.forbids(&other) && !promise.forbids(&handed_over));
         tokio::time::advance(timing.election_max.to_duration()).await;
         assert!(!promise.forbids(&other));

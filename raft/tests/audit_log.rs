@@ -1,7 +1,7 @@
 //! Tests that audit entries are stored in order and without gaps, and are removed once the cluster prunes them.
 
 use super::AuditLog;
-use crate::log_store::tests::driver;
+use crate::log_store::tests::writer_mode;
 use cryptorun_core::model::audit::{AuditEntry, AuditHead};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Hash;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 fn open(disk: &SimDisk) -> AuditLog {
     let (disk, dir) = (Arc::new(disk.clone()), Path::new("audit"));
-    AuditLog::open(disk, dir, Owner::new(1, 1), Some(64 << 10), driver()).unwrap()
+    AuditLog::open(disk, dir, Owner::new(1, 1), Some(64 << 10), writer_mode()).unwrap()
 }
 
 fn entries(count: u64) -> Vec<AuditEntry> {

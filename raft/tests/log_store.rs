@@ -17,7 +17,7 @@ use openraft::storage::RaftLogStorageExt;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::time::Duration;
 
-pub(crate) fn driver() -> WriterMode {
+pub(crate) fn writer_mode() -> WriterMode {
     let sync_delay = Arc::new(|| Duration::from_millis(1));
     WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay }
 }
@@ -28,7 +28,7 @@ pub(crate) fn open(disk: &SimDisk) -> Result<LogStore, RaftStartError> {
 
 fn open_as(disk: &SimDisk, node: u64, id: DiskId) -> Result<LogStore, RaftStartError> {
     let (disk, owner, gate) = (Arc::new(disk.clone()), Owner::new(1, node), Arc::new(NoGate));
-    LogStore::open(disk, Path::new("log"), owner, Some(64 << 10), driver(), gate, id)
+    LogStore::open(disk, Path::new("log"), owner, Some(64 << 10), writer_mode(), gate, id)
 }
 
 fn new_disk_id() -> DiskId {
@@ -43,7 +43,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let disk: Arc<dyn Disk> = Arc::new(sim.clone());
         let owner = Owner::new(1, 1);
         let audit =
-            AuditLog::open(disk.clone(), Path::new("audit"), owner, Some(64 << 10), driver());
+            AuditLog::open(disk.clone(), Path::new("audit"), owner, Some(64 << 10), writer_mode());
         let parts = StateMachineConfig {
             id: 1,
             clock: Arc::new(ManualClock::new(WallTime(0))),

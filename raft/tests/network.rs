@@ -82,23 +82,23 @@ impl TestPipeline {
 
 #[tokio::test(start_paused = true)]
 async fn commit_index_is_sent_with_the_next_entries() {
-    let mut fed = start_pipeline().await;
-    fed.input.send(append(4, 5, 4)).expect("taken");
-    fed.input.send(append(5, 5, 5)).expect("taken");
-    assert_eq!(fed.sent_requests(Duration::ZERO).await, [(1, 4)]);
-    fed.input.send(append(5, 7, 5)).expect("taken");
-    assert_eq!(fed.sent_requests(COMMIT_INDEX_DELAY * 3).await, [(2, 5)]);
+    let mut pipeline = start_pipeline().await;
+    pipeline.input.send(append(4, 5, 4)).expect("taken");
+    pipeline.input.send(append(5, 5, 5)).expect("taken");
+    assert_eq!(pipeline.sent_requests(Duration::ZERO).await, [(1, 4)]);
+    pipeline.input.send(append(5, 7, 5)).expect("taken");
+    assert_eq!(pipeline.sent_requests(COMMIT_INDEX_DELAY * 3).await, [(2, 5)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn lone_commit_index_is_sent_after_the_delay() {
-    let mut fed = start_pipeline().await;
-    fed.input.send(append(5, 5, 5)).expect("taken");
-    assert_eq!(fed.sent_requests(Duration::ZERO).await, []);
+    let mut pipeline = start_pipeline().await;
+    pipeline.input.send(append(5, 5, 5)).expect("taken");
+    assert_eq!(pipeline.sent_requests(Duration::ZERO).await, []);
     tokio::time::advance(COMMIT_INDEX_DELAY / 2).await;
     // A later request does not extend the deadline.
-    fed.input.send(append(5, 5, 6)).expect("taken");
-    assert_eq!(fed.sent_requests(COMMIT_INDEX_DELAY).await, [(0, 6)]);
+    pipeline.input.send(append(5, 5, 6)).expect("taken");
+    assert_eq!(pipeline.sent_requests(COMMIT_INDEX_DELAY).await, [(0, 6)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -38,7 +38,7 @@ pub struct Client<E = ApiError> {
     attempt_timeout: Duration,
     hedge_after: Option<Duration>,
     /// Index of the endpoint that last won a hedged read.
-    quickest: Arc<AtomicUsize>,
+    fastest_endpoint: Arc<AtomicUsize>,
     idempotency_key: Option<String>,
     changed: Arc<AtomicBool>,
     error: PhantomData<fn() -> E>,
@@ -52,7 +52,7 @@ impl<E> Clone for Client<E> {
             random: Arc::clone(&self.random),
             idempotency_key: self.idempotency_key.clone(),
             changed: Arc::clone(&self.changed),
-            quickest: Arc::clone(&self.quickest),
+            fastest_endpoint: Arc::clone(&self.fastest_endpoint),
             ..*self
         }
     }
@@ -63,11 +63,11 @@ enum EndpointOutcome {
     /// A successful response.
     Answer(Reply),
     /// A rejection that any other endpoint would also return.
-    No(Box<Problem>),
+    Rejected(Box<Problem>),
     /// The request had no effect, and may succeed later or on another endpoint.
-    Later(FailedEndpoint),
+    Retryable(FailedEndpoint),
     /// No response, or one that leaves unknown whether the request took effect.
-    Open(FailedEndpoint),
+    Unknown(FailedEndpoint),
 }
 
 impl<E: From<ApiError>> Client<E> {
@@ -83,7 +83,7 @@ impl<E: From<ApiError>> Client<E> {
             random,
             attempt_timeout: ATTEMPT,
             hedge_after: None,
-            quickest: Arc::default(),
+            fastest_endpoint: Arc::default(),
             idempotency_key: None,
             changed: Arc::default(),
             error: PhantomData,
@@ -161,7 +161,7 @@ impl<E: From<ApiError>> Client<E> {
 
     async fn read<T: DeserializeOwned>(&self, request: Request) -> Result<T, ApiError> {
         let hedge_after = self.hedge_after.filter(|_| request.method == Method::Get);
-        let first = hedge_after.map_or(0, |_| self.quickest.load(Ordering::Relaxed));
+        let first = hedge_after.map_or(0, |_| self.fastest_endpoint.load(Ordering::Relaxed));
         let count = self.endpoints.len();
         let (mut waiting, request) = ((first..first + count).map(|at| at % count), &request);
         let ask =
@@ -181,7 +181,7 @@ impl<E: From<ApiError>> Client<E> {
                 EndpointOutcome::Answer(reply) => match serde_json::from_slice(&reply.body) {
                     Ok(value) => {
                         if !in_flight.is_empty() {
-                            self.quickest.store(at, Ordering::Relaxed);
+                            self.fastest_endpoint.store(at, Ordering::Relaxed);
                         }
                         return Ok(value);
                     }
@@ -190,8 +190,8 @@ impl<E: From<ApiError>> Client<E> {
                         format!("cannot decode its response: {e}"),
                     )),
                 },
-                EndpointOutcome::No(problem) => return Err(ApiError::Refused(problem)),
-                EndpointOutcome::Later(failure) | EndpointOutcome::Open(failure) => {
+                EndpointOutcome::Rejected(problem) => return Err(ApiError::Refused(problem)),
+                EndpointOutcome::Retryable(failure) | EndpointOutcome::Unknown(failure) => {
                     tried.push(failure)
                 }
             }
@@ -229,9 +229,9 @@ impl<E: From<ApiError>> Client<E> {
         for endpoint in &self.endpoints {
             match self.try_endpoint(endpoint, &request).await {
                 EndpointOutcome::Answer(reply) => return decode_accepted(&reply, &key),
-                EndpointOutcome::No(problem) => return Err(ApiError::Refused(problem)),
-                EndpointOutcome::Later(failure) => tried.push(failure),
-                EndpointOutcome::Open(failure) => {
+                EndpointOutcome::Rejected(problem) => return Err(ApiError::Refused(problem)),
+                EndpointOutcome::Retryable(failure) => tried.push(failure),
+                EndpointOutcome::Unknown(failure) => {
                     tried.push(failure);
                     return self.resolve_unknown_outcome(&request, &key, tried).await;
                 }
@@ -259,8 +259,8 @@ impl<E: From<ApiError>> Client<E> {
             match open(endpoint).await {
                 Ok(Ok(opened)) => return Ok(opened),
                 Ok(Err(reply)) => match problem_of(&reply) {
-                    no if (400..429).contains(&no.status) => {
-                        return Err(ApiError::Refused(Box::new(no)).into());
+                    problem if (400..429).contains(&problem.status) => {
+                        return Err(ApiError::Refused(Box::new(problem)).into());
                     }
                     later => tried.push(FailedEndpoint::new(endpoint, later.detail)),
                 },
@@ -282,8 +282,8 @@ impl<E: From<ApiError>> Client<E> {
             };
             let reply = match self.transport.send(&at, &request, self.attempt_timeout).await {
                 Ok(reply) => reply,
-                Err(SendError::NotSent(cause)) => return EndpointOutcome::Later(place(cause)),
-                Err(SendError::NoAnswer(cause)) => return EndpointOutcome::Open(place(cause)),
+                Err(SendError::NotSent(cause)) => return EndpointOutcome::Retryable(place(cause)),
+                Err(SendError::NoAnswer(cause)) => return EndpointOutcome::Unknown(place(cause)),
             };
             match reply.status {
                 200..=299 => return EndpointOutcome::Answer(reply),
@@ -292,22 +292,24 @@ impl<E: From<ApiError>> Client<E> {
                         at = next.unwrap_or(at);
                         request.path = path;
                     }
-                    None => return EndpointOutcome::Later(place("it names no leader".to_owned())),
+                    None => {
+                        return EndpointOutcome::Retryable(place("it names no leader".to_owned()));
+                    }
                 },
                 status => {
                     let problem = problem_of(&reply);
                     return match (status, problem.name()) {
                         (_, "outcome_unknown") | (500 | 502 | 504, _) => {
-                            EndpointOutcome::Open(place(problem.detail))
+                            EndpointOutcome::Unknown(place(problem.detail))
                         }
-                        (429 | 503, _) => EndpointOutcome::Later(place(problem.detail)),
-                        _ => EndpointOutcome::No(Box::new(problem)),
+                        (429 | 503, _) => EndpointOutcome::Retryable(place(problem.detail)),
+                        _ => EndpointOutcome::Rejected(Box::new(problem)),
                     };
                 }
             }
         }
         let cause = format!("redirected more than {REDIRECTS_MAX} times, last to {at}");
-        EndpointOutcome::Later(FailedEndpoint::new(endpoint, cause))
+        EndpointOutcome::Retryable(FailedEndpoint::new(endpoint, cause))
     }
 }
 

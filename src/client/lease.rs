@@ -135,7 +135,7 @@ impl Candidate {
     pub async fn acquire(&self) -> Result<Tenure, LeaseError> {
         let mut changes = ChangeWatcher::of(&self.shared);
         loop {
-            if let Some(token) = self.shared.startable() {
+            if let Some(token) = self.shared.startable_token() {
                 let fencing_token = token.to_integer().ok_or(LeaseError::TokenOverflow(token))?;
                 if self.shared.begin(token) {
                     return Ok(Tenure { shared: Arc::clone(&self.shared), token, fencing_token });
@@ -176,7 +176,7 @@ impl Candidate {
 
     /// Waits until the tenure is dropped, then releases the lease and ends the session.
     pub async fn leave(&self) {
-        self.shared.idle().await;
+        self.shared.wait_until_idle().await;
         let end_session = async {
             let scope = &self.shared.scope;
             // Do not release a job's lease: it would be granted to this process again before the session ends.
@@ -262,16 +262,16 @@ impl Drop for Tenure {
 }
 
 /// Reports the result of each new directive, and hands over or releases the lease when directed to.
-async fn follow_directives(standing: Arc<CandidateState>, client: Arc<SessionClient>) {
-    let (scope, state) = (&standing.scope, &standing.state);
-    let (mut changes, mut reported) = (ChangeWatcher::of(&standing), None);
+async fn follow_directives(candidate: Arc<CandidateState>, client: Arc<SessionClient>) {
+    let (scope, state) = (&candidate.scope, &candidate.state);
+    let (mut changes, mut reported) = (ChangeWatcher::of(&candidate), None);
     loop {
-        let report = Some(standing.scope_report());
+        let report = Some(candidate.scope_report());
         if reported != report {
             reported = report;
             state.renew_now();
         }
-        let held = state.holds(scope).map(|held| held.token).filter(|_| standing.is_idle());
+        let held = state.holds(scope).map(|held| held.token).filter(|_| candidate.is_idle());
         match (state.directive(scope).map(|directive| directive.want), held) {
             (Some(Want::HandOver(order)), Some(token)) if order.token == token => {
                 client.hand_over(scope, order.promotion, token, order.end).await;

@@ -164,7 +164,7 @@ impl HttpsClient {
     ) -> Result<Response, HttpError> {
         let deadline = Deadline { at: Instant::now() + timeout, timeout };
         let (answer, connection) = self.send_request(endpoint, request, deadline).await?;
-        let response = read_whole(endpoint, answer, deadline).await?;
+        let response = read_response(endpoint, answer, deadline).await?;
         self.return_to_pool(endpoint, connection);
         Ok(response)
     }
@@ -199,7 +199,7 @@ impl HttpsClient {
                 _connection: sender,
             });
         }
-        let response = read_whole(endpoint, answer, deadline).await?;
+        let response = read_response(endpoint, answer, deadline).await?;
         self.return_to_pool(endpoint, connection);
         Err(HttpError::NotEvents { endpoint: endpoint.to_owned(), response: Box::new(response) })
     }
@@ -216,7 +216,7 @@ impl HttpsClient {
         let (answer, connection) =
             self.send_request(endpoint, Request::get(path), deadline).await?;
         if answer.status() != StatusCode::OK {
-            return Ok(Err(read_whole(endpoint, answer, deadline).await?));
+            return Ok(Err(read_response(endpoint, answer, deadline).await?));
         }
         // The stream owns the connection, because dropping the connection would close it.
         let state = (http_body_util::BodyDataStream::new(answer.into_body()), connection);
@@ -241,14 +241,14 @@ impl HttpsClient {
                 Ok(Err(_)) => continue,
                 Err(_) => return Err(not_sent(endpoint, Cause::Timeout(deadline.timeout))),
             }
-            match exchange(endpoint, pooled, outgoing, deadline).await {
+            match send_on_connection(endpoint, pooled, outgoing, deadline).await {
                 AttemptOutcome::Answered(answer, connection) => return Ok((answer, connection)),
                 AttemptOutcome::Unsent(again, _) => outgoing = again,
                 AttemptOutcome::Failed(error) => return Err(error),
             }
         }
         let fresh = self.connect(endpoint, deadline).await?;
-        match exchange(endpoint, fresh, outgoing, deadline).await {
+        match send_on_connection(endpoint, fresh, outgoing, deadline).await {
             AttemptOutcome::Answered(answer, connection) => Ok((answer, connection)),
             AttemptOutcome::Unsent(_, cause) => Err(not_sent(endpoint, cause)),
             AttemptOutcome::Failed(error) => Err(error),
@@ -326,26 +326,26 @@ fn cause_of(error: hyper::Error) -> Cause {
 }
 
 fn outgoing(endpoint: &str, request: Request) -> Result<Outgoing, HttpError> {
-    let cannot = |reason: String| not_sent(endpoint, Cause::Request(reason));
-    let mut made = hyper::Request::builder()
+    let invalid = |reason: String| not_sent(endpoint, Cause::Request(reason));
+    let mut built = hyper::Request::builder()
         .method(request.method)
         .uri(&request.path)
         .header(HOST, endpoint)
         .body(Full::new(request.body))
-        .map_err(|error| cannot(error.to_string()))?;
+        .map_err(|error| invalid(error.to_string()))?;
     for (name, value) in &request.headers {
-        let header = HeaderName::try_from(name).map_err(|e| cannot(format!("{name}: {e}")))?;
-        let value = HeaderValue::try_from(value).map_err(|e| cannot(format!("{name}: {e}")))?;
-        made.headers_mut().append(header, value);
+        let header = HeaderName::try_from(name).map_err(|e| invalid(format!("{name}: {e}")))?;
+        let value = HeaderValue::try_from(value).map_err(|e| invalid(format!("{name}: {e}")))?;
+        built.headers_mut().append(header, value);
     }
-    Ok(made)
+    Ok(built)
 }
 
 /// Sends one request and waits for the head of its response.
 ///
 /// hyper can queue a request just after the connection has drained its queue and ended. That request
 /// is only returned when the sender is dropped, so the end of the connection is watched as well.
-async fn exchange(
+async fn send_on_connection(
     endpoint: &str,
     mut connection: PooledConnection,
     request: Outgoing,
@@ -388,7 +388,7 @@ async fn exchange(
     }
 }
 
-async fn read_whole(
+async fn read_response(
     endpoint: &str,
     answer: hyper::Response<Incoming>,
     deadline: Deadline,

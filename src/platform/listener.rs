@@ -138,7 +138,7 @@ impl MtlsListener {
             ready,
             slots: Arc::new(Semaphore::new(limits.connections)),
             handshake_slots: Arc::new(Semaphore::new(limits.handshakes)),
-            live: Arc::default(),
+            registry: Arc::default(),
         };
         Ok(Self { incoming, local, accepting: tokio::spawn(acceptor.run()) })
     }
@@ -230,7 +230,7 @@ struct Acceptor {
     ready: mpsc::Sender<(MtlsIo, Peer)>,
     slots: Arc<Semaphore>,
     handshake_slots: Arc<Semaphore>,
-    live: Arc<Mutex<ConnectionRegistry>>,
+    registry: Arc<Mutex<ConnectionRegistry>>,
 }
 
 impl Acceptor {
@@ -254,7 +254,8 @@ impl Acceptor {
     }
 
     async fn accept(&self) -> (TcpStream, SocketAddr, [OwnedSemaphorePermit; 2]) {
-        let permits = [permit(&self.slots).await, permit(&self.handshake_slots).await];
+        let permits =
+            [acquire_permit(&self.slots).await, acquire_permit(&self.handshake_slots).await];
         let (stream, addr) = accept(&self.listener).await;
         (stream, addr, permits)
     }
@@ -265,7 +266,7 @@ impl Acceptor {
         addr: SocketAddr,
         [slot, handshake_slot]: [OwnedSemaphorePermit; 2],
     ) -> impl Future<Output = ()> + Send + 'static {
-        let (tls, live) = (Arc::clone(&self.tls), Arc::clone(&self.live));
+        let (tls, registry) = (Arc::clone(&self.tls), Arc::clone(&self.registry));
         let (ready, limits) = (self.ready.clone(), self.limits);
         async move {
             let Some(accepted) = tls.accept(stream, addr, limits.handshake_timeout).await else {
@@ -279,7 +280,8 @@ impl Acceptor {
                 chain: accepted.chain.clone(),
                 abort_signal: Arc::clone(&abort_signal),
             };
-            let Some(entry) = Registration::new(live, connection, limits.connections_per_identity)
+            let Some(entry) =
+                Registration::new(registry, connection, limits.connections_per_identity)
             else {
                 tls.record_connection_limit(&accepted.peer, limits.connections_per_identity);
                 return;
@@ -296,9 +298,9 @@ impl Acceptor {
         }
     }
 
-    fn abort_untrusted(&self, suspect: impl Fn(&OpenConnection) -> bool) {
-        for connection in lock(&self.live).connections.values() {
-            if suspect(connection)
+    fn abort_untrusted(&self, needs_check: impl Fn(&OpenConnection) -> bool) {
+        for connection in lock(&self.registry).connections.values() {
+            if needs_check(connection)
                 && !self.tls.is_still_trusted(&connection.peer, &connection.chain)
             {
                 connection.abort_signal.abort();
@@ -307,8 +309,8 @@ impl Acceptor {
     }
 }
 
-async fn permit(of: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-    match Arc::clone(of).acquire_owned().await {
+async fn acquire_permit(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    match Arc::clone(semaphore).acquire_owned().await {
         Ok(permit) => permit,
         // Our semaphores are never closed.
         Err(_) => std::future::pending().await,
@@ -331,18 +333,18 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 
 /// Guard that removes a connection from the registry when dropped.
 struct Registration {
-    live: Arc<Mutex<ConnectionRegistry>>,
+    registry: Arc<Mutex<ConnectionRegistry>>,
     number: u64,
 }
 
 impl Registration {
     /// Registers a connection. Returns `None` if its peer already has `max` connections.
     fn new(
-        live: Arc<Mutex<ConnectionRegistry>>,
+        registry: Arc<Mutex<ConnectionRegistry>>,
         connection: OpenConnection,
         max: usize,
     ) -> Option<Self> {
-        let mut list = lock(&live);
+        let mut list = lock(&registry);
         let same = list.connections.values().filter(|other| other.peer.id == connection.peer.id);
         if same.count() >= max {
             return None;
@@ -351,13 +353,13 @@ impl Registration {
         list.next += 1;
         list.connections.insert(number, connection);
         drop(list);
-        Some(Self { live, number })
+        Some(Self { registry, number })
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        lock(&self.live).connections.remove(&self.number);
+        lock(&self.registry).connections.remove(&self.number);
     }
 }
 
@@ -445,7 +447,7 @@ impl axum::serve::Listener for PlainListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (PlainIo, SocketAddr) {
-        let slot = permit(&self.slots).await;
+        let slot = acquire_permit(&self.slots).await;
         let (stream, addr) = accept(&self.listener).await;
         (PlainIo { stream, _slot: slot }, addr)
     }

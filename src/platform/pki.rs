@@ -26,7 +26,7 @@ use crate::identity::{IdentityError, SpiffeId};
 use crate::pem::{PemBlocks, PemError};
 
 /// Certificates are backdated by this much, because the verifier's clock may be behind ours.
-const BACKDATED: Duration = Duration::from_secs(300);
+const BACKDATE_MARGIN: Duration = Duration::from_secs(300);
 /// The default lifetime of a CA.
 pub const CA_LIFETIME: Duration = Duration::from_secs(3_650 * 86_400);
 /// The default time until a revocation list's next update. cryptorun warns about an older list but still uses it.
@@ -84,7 +84,7 @@ impl Validity {
     pub fn from_now(lifetime: Duration) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
-            from_unix_s: now.saturating_sub(BACKDATED).as_secs(),
+            from_unix_s: now.saturating_sub(BACKDATE_MARGIN).as_secs(),
             to_unix_s: now.saturating_add(lifetime).as_secs(),
         }
     }
@@ -97,7 +97,7 @@ pub struct Leaf {
     pub cert_pem: String,
     pub key_pem: String,
     /// The serial number, which identifies the certificate in revocation lists.
-    pub generate_serial: Vec<u8>,
+    pub serial: Vec<u8>,
 }
 
 impl Leaf {
@@ -134,8 +134,8 @@ impl Authority {
     ) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
         let serial = generate_serial()?;
-        let mark: String = serial.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
-        let name = format!("cryptorun {cluster} authority {mark}");
+        let suffix: String = serial.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
+        let name = format!("cryptorun {cluster} authority {suffix}");
         let mut params = authority_params(&name, trust_domain, cluster);
         set_validity(&mut params, Validity::from_now(lifetime));
         params.serial_number = Some(serial.into());
@@ -207,7 +207,7 @@ impl Authority {
 
     /// Adds the certificates in a file to the folder's `crl.pem`, and returns the length of the list.
     pub fn add_to_crl(&self, folder: &Path, cert: &Path) -> Result<usize, PkiError> {
-        let serials = self.with_public_key(folder, |own| serials_in(cert, own))?;
+        let serials = self.with_public_key(folder, |own| read_issued_serials(cert, own))?;
         self.update_crl(folder, &serials, CRL_LIFETIME)
     }
 
@@ -263,9 +263,9 @@ impl Authority {
     ) -> Result<Leaf, PkiError> {
         let key = KeyPair::generate()?;
         let mut params = leaf_params(id, subject_alt_names_for(hosts)?)?;
-        let generate_serial = self.finish_leaf_params(&mut params, validity)?;
+        let serial = self.finish_leaf_params(&mut params, validity)?;
         let cert_pem = params.signed_by(&key, &self.issuer)?.pem();
-        Ok(Leaf { id: id.clone(), cert_pem, key_pem: key.serialize_pem(), generate_serial })
+        Ok(Leaf { id: id.clone(), cert_pem, key_pem: key.serialize_pem(), serial })
     }
 
     /// Signs a certificate request from [`request`] or another tool, and returns the certificate in PEM. The request
@@ -405,7 +405,10 @@ fn generate_serial() -> Result<Vec<u8>, PkiError> {
 }
 
 /// Returns the serial numbers of the non-CA certificates in a file that the key `own` signed.
-fn serials_in(path: &Path, own: &SubjectPublicKeyInfo<'_>) -> Result<Vec<Vec<u8>>, PkiError> {
+fn read_issued_serials(
+    path: &Path,
+    own: &SubjectPublicKeyInfo<'_>,
+) -> Result<Vec<Vec<u8>>, PkiError> {
     let held = PemBlocks::read(path)?.certificates;
     let serials: Vec<_> = held
         .iter()
@@ -448,28 +451,28 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> PkiError {
 /// concurrent callers fails. Each file has its mode from creation, so a key is never exposed.
 pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Result<(), PkiError> {
     std::fs::create_dir_all(folder).map_err(file_error(folder))?;
-    let mut made = Vec::new();
-    let write = |made: &mut Vec<(PathBuf, std::fs::File)>| {
+    let mut created = Vec::new();
+    let write = |created: &mut Vec<(PathBuf, std::fs::File)>| {
         for (name, _, mode) in files {
             let path = folder.join(name);
             let mut options = std::fs::OpenOptions::new();
             match options.write(true).create_new(true).mode(*mode).open(&path) {
-                Ok(file) => made.push((path, file)),
+                Ok(file) => created.push((path, file)),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                     return Err(PkiError::Exists { path });
                 }
                 Err(source) => return Err(PkiError::File { path, source }),
             }
         }
-        for ((path, file), (_, text, _)) in made.iter_mut().zip(files) {
+        for ((path, file), (_, text, _)) in created.iter_mut().zip(files) {
             file.write_all(text.as_bytes())
                 .and_then(|()| file.sync_all())
                 .map_err(file_error(path))?;
         }
         Ok(())
     };
-    write(&mut made).inspect_err(|_| {
-        for (path, _) in &made {
+    write(&mut created).inspect_err(|_| {
+        for (path, _) in &created {
             let _ = std::fs::remove_file(path); // The next attempt reports any file left behind.
         }
     })
@@ -477,14 +480,14 @@ pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Resu
 
 /// Replaces a file atomically. The new file has `mode` from the start.
 pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), PkiError> {
-    let beside = path.with_extension("new");
+    let temporary = path.with_extension("new");
     let write = || {
-        drop(std::fs::remove_file(&beside)); // A leftover file would keep its old mode.
+        drop(std::fs::remove_file(&temporary)); // A leftover file would keep its old mode.
         let mut file =
-            std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
+            std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        std::fs::rename(&beside, path)
+        std::fs::rename(&temporary, path)
     };
     write().map_err(file_error(path))
 }

@@ -174,10 +174,10 @@ impl SegmentedLog {
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
         settings: Settings,
-        driver: WriterMode,
+        mode: WriterMode,
     ) -> Result<(Self, Vec<SegmentRecord>), SegmentOpenError> {
         let mut records = Vec::new();
-        let log = Self::open_with(disk, dir, settings, driver, |record| records.push(record))?;
+        let log = Self::open_with(disk, dir, settings, mode, |record| records.push(record))?;
         Ok((log, records))
     }
 
@@ -187,11 +187,11 @@ impl SegmentedLog {
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
         settings: Settings,
-        driver: WriterMode,
+        mode: WriterMode,
         visit: impl FnMut(SegmentRecord),
     ) -> Result<Self, SegmentOpenError> {
         let recovered = recover::recover(disk, dir.into(), &settings, visit)?;
-        let shared = driver::start(recovered, settings, driver)?;
+        let shared = driver::start(recovered, settings, mode)?;
         Ok(Self { handle: Arc::new(Handle(shared)) })
     }
 

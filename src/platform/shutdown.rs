@@ -25,10 +25,10 @@ impl Shutdown {
         let shutdown = Self::default();
         let handle = shutdown.clone();
         tokio::spawn(async move {
-            let signal = next(&mut term, &mut interrupt).await;
+            let signal = next_signal(&mut term, &mut interrupt).await;
             info!(signal, "draining");
             handle.drain.cancel();
-            let signal = next(&mut term, &mut interrupt).await;
+            let signal = next_signal(&mut term, &mut interrupt).await;
             warn!(signal, "stopping without draining");
             handle.stop_now();
         });
@@ -64,7 +64,7 @@ impl Shutdown {
     }
 }
 
-async fn next(term: &mut Signal, interrupt: &mut Signal) -> &'static str {
+async fn next_signal(term: &mut Signal, interrupt: &mut Signal) -> &'static str {
     tokio::select! {
         _ = term.recv() => "SIGTERM",
         _ = interrupt.recv() => "SIGINT",

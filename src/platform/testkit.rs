@@ -73,7 +73,7 @@ impl TestPki {
     }
 
     pub fn write_crl(&self, folder: &Path, revoked: &[&Leaf]) {
-        let serials: Vec<_> = revoked.iter().map(|leaf| leaf.generate_serial.clone()).collect();
+        let serials: Vec<_> = revoked.iter().map(|leaf| leaf.serial.clone()).collect();
         let list = self.authority.revoke(&serials, one_hour_validity()).unwrap();
         std::fs::write(folder.join("crl.pem"), list).unwrap();
     }

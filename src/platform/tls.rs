@@ -203,7 +203,7 @@ impl TlsStore {
 
     fn load_and_swap(&self, attempt: &mut LoadAttempt) -> Result<(), TlsError> {
         let current = self.current.load();
-        let loaded = Material::load(&self.files).and_then(|new| new.replacing(&current));
+        let loaded = Material::load(&self.files).and_then(|new| new.ensure_same_identity(&current));
         match loaded {
             Ok(new) => {
                 let (cert, not_after) = (&self.files.cert, new.not_after_unix_s);
@@ -268,7 +268,7 @@ impl TlsStore {
     }
 
     /// Returns whether the material that verified a peer is still the current material.
-    fn is_current(&self, verified_with: &Arc<Material>) -> bool {
+    fn is_current_material(&self, verified_with: &Arc<Material>) -> bool {
         Arc::ptr_eq(verified_with, &self.current.load())
     }
 }

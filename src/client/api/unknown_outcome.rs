@@ -22,7 +22,7 @@ enum KeyLookup {
     Answer(Result<Accepted, ApiError>),
     /// A quorum confirmed that no request with this key has been committed.
     Absent,
-    Nothing(FailedEndpoint),
+    Failed(FailedEndpoint),
 }
 
 impl<E: From<ApiError>> Client<E> {
@@ -39,12 +39,14 @@ impl<E: From<ApiError>> Client<E> {
             for endpoint in &self.endpoints {
                 match self.look_up_key(endpoint, key).await {
                     KeyLookup::Answer(answer) => return answer,
-                    KeyLookup::Nothing(failure) => record_failure(&mut tried, failure),
+                    KeyLookup::Failed(failure) => record_failure(&mut tried, failure),
                     // Resend with the same key: if the original still arrives, only one of the two takes effect.
                     KeyLookup::Absent => match self.try_endpoint(endpoint, request).await {
                         EndpointOutcome::Answer(reply) => return decode_accepted(&reply, key),
-                        EndpointOutcome::No(problem) => return Err(ApiError::Refused(problem)),
-                        EndpointOutcome::Later(failure) | EndpointOutcome::Open(failure) => {
+                        EndpointOutcome::Rejected(problem) => {
+                            return Err(ApiError::Refused(problem));
+                        }
+                        EndpointOutcome::Retryable(failure) | EndpointOutcome::Unknown(failure) => {
                             record_failure(&mut tried, failure)
                         }
                     },
@@ -58,12 +60,12 @@ impl<E: From<ApiError>> Client<E> {
         let path = format!("/v1/requests/{key}?consistency=linearizable");
         match self.try_endpoint(endpoint, &Request::new(Method::Get, &path)).await {
             EndpointOutcome::Answer(reply) => decode_lookup(&reply, endpoint),
-            EndpointOutcome::No(problem) if problem.status == 404 => KeyLookup::Absent,
-            EndpointOutcome::No(problem) => {
-                KeyLookup::Nothing(FailedEndpoint::new(endpoint, problem.detail))
+            EndpointOutcome::Rejected(problem) if problem.status == 404 => KeyLookup::Absent,
+            EndpointOutcome::Rejected(problem) => {
+                KeyLookup::Failed(FailedEndpoint::new(endpoint, problem.detail))
             }
-            EndpointOutcome::Later(failure) | EndpointOutcome::Open(failure) => {
-                KeyLookup::Nothing(failure)
+            EndpointOutcome::Retryable(failure) | EndpointOutcome::Unknown(failure) => {
+                KeyLookup::Failed(failure)
             }
         }
     }
@@ -84,7 +86,7 @@ fn decode_lookup(reply: &Reply, endpoint: &str) -> KeyLookup {
                 ..Problem::default()
             }))))
         }
-        Err(e) => KeyLookup::Nothing(FailedEndpoint {
+        Err(e) => KeyLookup::Failed(FailedEndpoint {
             endpoint: endpoint.to_owned(),
             cause: format!("cannot decode its response about the request: {e}"),
         }),

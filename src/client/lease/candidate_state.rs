@@ -52,7 +52,7 @@ impl CandidateState {
     }
 
     /// Returns the token that work may start under now.
-    pub fn startable(&self) -> Option<Token> {
+    pub fn startable_token(&self) -> Option<Token> {
         let token = self.state.holds(&self.scope)?.token;
         let is_directed =
             matches!(self.want()?, Want::Primary { token: told, .. } if told == token);
@@ -102,7 +102,7 @@ impl CandidateState {
         !self.work.borrow().is_running
     }
 
-    pub async fn idle(&self) {
+    pub async fn wait_until_idle(&self) {
         // The sender is part of `self`, so the wait cannot fail.
         drop(self.work.subscribe().wait_for(|work| !work.is_running).await);
     }
@@ -181,7 +181,7 @@ impl Reporter for CandidateState {
     }
 
     async fn stopped(&self) {
-        self.idle().await;
+        self.wait_until_idle().await;
     }
 }
 

@@ -36,20 +36,20 @@ impl Candidate {
     /// # Errors
     /// As for [`Candidate::acquire`].
     pub async fn acquire_once(&self, wait: Duration) -> Result<Turn, LeaseError> {
-        let (standing, state) = (&self.shared, &self.shared.state);
-        standing.set_job(JobState::Due);
-        let (started, mut changes) = (standing.clock.boot(), ChangeWatcher::of(standing));
+        let (candidate, state) = (&self.shared, &self.shared.state);
+        candidate.set_job(JobState::Due);
+        let (started, mut changes) = (candidate.clock.boot(), ChangeWatcher::of(candidate));
         let mut timeout = std::pin::pin!(tokio::time::sleep(wait));
         let mut granted = None;
         loop {
             if state
-                .directive(&standing.scope)
+                .directive(&candidate.scope)
                 .is_some_and(|it| it.cluster_version < LIVENESS_SINCE)
             {
                 return Ok(Turn::Unsupported);
             }
             if let Some(region) = self.served_in(started, wait) {
-                standing.set_job(JobState::Served);
+                candidate.set_job(JobState::Served);
                 return Ok(Turn::Served(region));
             }
             if let Some(tenure) = granted {
@@ -69,9 +69,9 @@ impl Candidate {
 
     /// Returns the region of another process that was granted the scope in this period.
     fn served_in(&self, started: BootTime, wait: Duration) -> Option<RegionName> {
-        let (standing, state) = (&self.shared, &self.shared.state);
-        let directive = state.directive(&standing.scope)?;
-        let period = Millis::from(standing.clock.boot() - started + wait);
+        let (candidate, state) = (&self.shared, &self.shared.state);
+        let directive = state.directive(&candidate.scope)?;
+        let period = Millis::from(candidate.clock.boot() - started + wait);
         let mut epochs = directive.epochs.iter().rev().peekable();
         let own = epochs.next_if(
             |it| matches!(directive.want, Want::Primary { token, .. } if token == it.token),

@@ -37,7 +37,7 @@ fn send_directive(candidate: &CandidateState, rev: u64, want: Want) {
 }
 
 fn tenure(candidate: &Arc<CandidateState>) -> Option<Tenure> {
-    let token = candidate.startable().filter(|token| candidate.begin(*token))?;
+    let token = candidate.startable_token().filter(|token| candidate.begin(*token))?;
     Some(Tenure { shared: candidate.clone(), token, fencing_token: 4 })
 }
 

@@ -106,7 +106,7 @@ struct Session {
 
 /// The reason why a session must be replaced.
 enum SessionLoss {
-    RunOut,
+    Expired,
     /// This host's clock rate is wrong, so lease deadlines measured with it are unsafe.
     Suspended(String),
     Refused(String),
@@ -172,7 +172,7 @@ impl SessionClient {
             tracing::info!(session = %session.key, cluster = %session.cluster, "session opened");
             let lost = self.renew(session.clone()).await;
             let why = match &lost {
-                SessionLoss::RunOut => {
+                SessionLoss::Expired => {
                     tracing::warn!(session = %session.key, "lease expired");
                     "a lease expired before the cluster responded"
                 }
@@ -191,7 +191,7 @@ impl SessionClient {
             self.reporter.stopped().await;
             *lock(&self.held_since_loss) = Some(BTreeSet::new());
             // Nothing acts under the session any more, so end it: its leases are free as soon as this request arrives.
-            if matches!(lost, SessionLoss::RunOut | SessionLoss::Suspended(_)) {
+            if matches!(lost, SessionLoss::Expired | SessionLoss::Suspended(_)) {
                 let call = delete(format!("/v1/sessions/{}", session.key));
                 let timeout = session.timing.renew_timeout.to_duration();
                 let _: Answer<Box<RawValue>> = self.caller.ask(call, timeout).await;
@@ -313,7 +313,7 @@ impl SessionClient {
                 return Err(SessionLoss::Suspended(why));
             }
             if self.state.has_expired() {
-                return Err(SessionLoss::RunOut);
+                return Err(SessionLoss::Expired);
             }
             if in_flight.len() < count {
                 self.state.attempt();
@@ -340,7 +340,7 @@ impl SessionClient {
                 tokio::time::sleep(RETRY_DELAY * 5).await;
             }
         }
-        Err(SessionLoss::RunOut)
+        Err(SessionLoss::Expired)
     }
 
     /// Processes the response to one attempt. Returns whether it completed the outstanding renewal.

@@ -109,8 +109,8 @@ struct LeaseTable {
 impl LeaseTable {
     fn relinquish_all(&mut self, clock: &dyn Clock) {
         if let Some(leases) = &mut self.leases {
-leases.relinquish_all();
-}
+            leases.relinquish_all();
+        }
         self.history.record_release(clock.boot().0, None);
     }
 }
@@ -132,8 +132,8 @@ impl SessionState {
 
     /// Returns the lease on `scope`, if it is valid at this instant.
     pub fn holds(&self, scope: &ScopeId) -> Option<HeldLease> {
-        let book = lock(&self.table);
-        let leases = book.leases.as_ref().filter(|_| book.suspended.is_none())?;
+        let table = lock(&self.table);
+        let leases = table.leases.as_ref().filter(|_| table.suspended.is_none())?;
         let token = leases.may_act(scope, self.clock.boot().0)?;
         leases.held(scope).filter(|held| held.token == token)
     }
@@ -146,13 +146,13 @@ impl SessionState {
 
     /// Stops acting under the scope's current token. Call it before sending the release or handover.
     pub fn relinquish(&self, scope: &ScopeId) {
-        let mut book = lock(&self.table);
-        if let Some(leases) = &mut book.leases {
+        let mut table = lock(&self.table);
+        if let Some(leases) = &mut table.leases {
             leases.relinquish(scope);
         }
         // Read the clock after relinquishing, so that the lease was no longer held at the recorded time.
-        book.history.record_release(self.clock.boot().0, Some(scope));
-        drop(book);
+        table.history.record_release(self.clock.boot().0, Some(scope));
+        drop(table);
         self.notify_change();
     }
 
@@ -168,16 +168,16 @@ impl SessionState {
     /// Sets or clears the reason for suspending leases. Setting it drops all leases, and none is held until it is
     /// cleared.
     pub fn suspend(&self, why: Option<String>) {
-        let mut book = lock(&self.table);
-        if book.suspended == why {
+        let mut table = lock(&self.table);
+        if table.suspended == why {
             return;
         }
         if let Some(why) = &why {
             tracing::error!(why, "leases dropped");
-            book.relinquish_all(&*self.clock);
+            table.relinquish_all(&*self.clock);
         }
-        book.suspended = why;
-        drop(book);
+        table.suspended = why;
+        drop(table);
         self.notify_change();
         self.renew_now(); // The session client then ends the session, which frees its leases at once.
     }
@@ -198,20 +198,20 @@ impl SessionState {
 
     /// Returns whether leases have expired because the cluster stopped responding.
     pub fn has_expired(&self) -> bool {
-        let (now, book) = (self.clock.boot().0, lock(&self.table));
-        book.leases.as_ref().is_some_and(|leases| leases.has_session_expired(now))
+        let (now, table) = (self.clock.boot().0, lock(&self.table));
+        table.leases.as_ref().is_some_and(|leases| leases.has_session_expired(now))
     }
 
     /// Records a newly opened session, which holds no leases yet.
     pub fn opened(&self, renewed: &Renewed, timing: Timing, limits: Limits) {
-        let mut book = lock(&self.table);
-        let before = book.leases.as_ref().map(HeldLeases::cluster);
-        book.leases = Some(HeldLeases::new(timing, renewed));
-        (book.timing, book.limits) = (Some(timing), Some(limits));
-        book.session_error = None;
-        book.causes.clear();
-        book.answered_at = Some(self.clock.boot());
-        drop(book);
+        let mut table = lock(&self.table);
+        let before = table.leases.as_ref().map(HeldLeases::cluster);
+        table.leases = Some(HeldLeases::new(timing, renewed));
+        (table.timing, table.limits) = (Some(timing), Some(limits));
+        table.session_error = None;
+        table.causes.clear();
+        table.answered_at = Some(self.clock.boot());
+        drop(table);
         if before.is_some_and(|cluster| cluster != renewed.cluster) {
             self.directives.send_replace(Arc::default()); // Another cluster's directives do not apply.
         }
@@ -232,17 +232,17 @@ impl SessionState {
 
     /// Applies a renewal response. Returns whether it matched the outstanding renewal.
     pub fn answered(&self, renewed: &Renewed) -> bool {
-        let mut book = lock(&self.table);
-        let counts = book.leases.as_mut().is_some_and(|leases| leases.apply_response(renewed));
+        let mut table = lock(&self.table);
+        let counts = table.leases.as_mut().is_some_and(|leases| leases.apply_response(renewed));
         if counts {
             let now = self.clock.boot();
-            book.answered_at = Some(now);
-            let LeaseTable { leases, history, .. } = &mut *book;
+            table.answered_at = Some(now);
+            let LeaseTable { leases, history, .. } = &mut *table;
             for (scope, held) in leases.iter().flat_map(HeldLeases::all) {
                 history.holds(now.0, scope, held);
             }
         }
-        drop(book);
+        drop(table);
         self.notify_change();
         counts
     }
@@ -252,10 +252,10 @@ impl SessionState {
         let took = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         let rtt_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
         let sent_at = answered.saturating_sub(took);
-        let mut book = lock(&self.table);
-        book.clock.add_sample(node.0, (sent_at, answered), rtt_us);
-        let before = book.node_time.replace((WallTime(node.0 + took / 2), self.clock.boot()));
-        drop(book);
+        let mut table = lock(&self.table);
+        table.clock.add_sample(node.0, (sent_at, answered), rtt_us);
+        let before = table.node_time.replace((WallTime(node.0 + took / 2), self.clock.boot()));
+        drop(table);
         if before.is_none() {
             self.notify_change();
         }
@@ -359,9 +359,9 @@ impl SessionState {
 
     /// Records the reason why there is no session. Returns whether the reason is new and should be logged.
     pub fn in_trouble(&self, why: String) -> bool {
-        let mut book = lock(&self.table);
-        book.session_error = Some(why.clone());
-        book.causes.len() < CAUSES_MAX && book.causes.insert(why)
+        let mut table = lock(&self.table);
+        table.session_error = Some(why.clone());
+        table.causes.len() < CAUSES_MAX && table.causes.insert(why)
     }
 
     /// Returns the latest user table from the cluster, or `None` if there is none yet.

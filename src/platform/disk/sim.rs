@@ -215,7 +215,7 @@ impl State {
     fn change_names(&mut self, unlink: Option<PathBuf>, link: Option<(PathBuf, u64)>) {
         let touched = unlink.iter().chain(link.iter().map(|(path, _)| path));
         let dirs = touched.map(|path| parent(path).to_path_buf()).collect();
-        apply_names(&mut self.names, unlink.as_ref(), link.as_ref());
+        apply_name_change(&mut self.names, unlink.as_ref(), link.as_ref());
         self.pending.push(Pending::Names { dirs, unlink, link });
     }
 
@@ -223,19 +223,19 @@ impl State {
         self.clock.as_ref().map_or(0, |clock| clock.wall().0)
     }
 
-    fn used(&self) -> usize {
+    fn used_bytes(&self) -> usize {
         self.names.values().map(|inode| self.files[inode].visible.len()).sum()
     }
 
     fn write(&mut self, inode: u64, offset: usize, bytes: &[u8]) -> io::Result<()> {
-        let room = self.capacity.map(|capacity| capacity.saturating_sub(self.used() as u64));
+        let room = self.capacity.map(|capacity| capacity.saturating_sub(self.used_bytes() as u64));
         let now_ms = self.now_ms();
         let file = self.files.entry(inode).or_default();
         let grown = (offset + bytes.len()).saturating_sub(file.visible.len());
         if room.is_some_and(|room| grown as u64 > room) {
             return Err(DiskFault::Full.error());
         }
-        put(&mut file.visible, offset, bytes);
+        write_extending(&mut file.visible, offset, bytes);
         file.modified_ms = now_ms;
         self.pending.push(Pending::Write { inode, offset, bytes: bytes.to_vec() });
         Ok(())
@@ -247,7 +247,7 @@ impl State {
             match change {
                 Pending::Write { inode: of, offset, bytes } if of == inode => {
                     if persist && let Some(file) = self.files.get_mut(&inode) {
-                        put(&mut file.durable, offset, &bytes);
+                        write_extending(&mut file.durable, offset, &bytes);
                     }
                 }
                 other => self.pending.push(other),
@@ -272,7 +272,7 @@ impl State {
         }
         self.pending.reverse();
         for (unlink, link) in durable.iter().rev() {
-            apply_names(&mut self.durable_names, unlink.as_ref(), link.as_ref());
+            apply_name_change(&mut self.durable_names, unlink.as_ref(), link.as_ref());
         }
     }
 
@@ -289,7 +289,7 @@ impl State {
                         Keep::Sectors { .. } => random.below(2) == 1,
                     };
                     if kept {
-                        apply_names(&mut self.durable_names, unlink.as_ref(), link.as_ref());
+                        apply_name_change(&mut self.durable_names, unlink.as_ref(), link.as_ref());
                     }
                 }
                 Pending::Write { inode, offset, bytes } => {
@@ -297,15 +297,19 @@ impl State {
                     match keep {
                         Keep::Nothing => {}
                         Keep::Torn { bytes: n } if last == Some(i) => {
-                            put(&mut file.durable, offset, &bytes[..n.min(bytes.len())]);
+                            write_extending(
+                                &mut file.durable,
+                                offset,
+                                &bytes[..n.min(bytes.len())],
+                            );
                         }
                         Keep::Everything | Keep::Torn { .. } => {
-                            put(&mut file.durable, offset, &bytes);
+                            write_extending(&mut file.durable, offset, &bytes);
                         }
                         Keep::Sectors { .. } => {
-                            for (offset, sector) in sectors(offset, &bytes) {
+                            for (offset, sector) in split_into_sectors(offset, &bytes) {
                                 if random.below(2) == 1 {
-                                    put(&mut file.durable, offset, sector);
+                                    write_extending(&mut file.durable, offset, sector);
                                 }
                             }
                         }
@@ -340,7 +344,7 @@ impl State {
 }
 
 /// Splits a write at sector boundaries.
-fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+fn split_into_sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     const SECTOR: usize = 512;
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -350,7 +354,7 @@ fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> 
     })
 }
 
-fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+fn write_extending(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     if file.len() < offset {
         file.resize(offset, 0);
     }
@@ -359,7 +363,7 @@ fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     file.extend_from_slice(behind);
 }
 
-fn apply_names(
+fn apply_name_change(
     names: &mut BTreeMap<PathBuf, u64>,
     unlink: Option<&PathBuf>,
     link: Option<&(PathBuf, u64)>,
@@ -482,8 +486,8 @@ impl Disk for SimDisk {
 
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
         let state = self.live_state()?;
-        let used = state.used() as u64;
-        Ok(state.capacity.map_or(u64::MAX, |room| room.saturating_sub(used)))
+        let used_bytes = state.used_bytes() as u64;
+        Ok(state.capacity.map_or(u64::MAX, |room| room.saturating_sub(used_bytes)))
     }
 
     fn display_path(&self, path: &Path) -> PathBuf {

@@ -50,12 +50,12 @@ enum Queued {
 pub struct ConnectionClosed;
 
 impl FrameSender {
-    fn cost(frame: &Frame) -> u32 {
+    fn queue_cost(frame: &Frame) -> u32 {
         u32::try_from(frame.body.len().clamp(1, WRITE_BYTES_MAX)).unwrap_or(1)
     }
 
     pub async fn send(&self, frame: Frame) -> Result<(), ConnectionClosed> {
-        let room = Arc::clone(&self.bytes).acquire_many_owned(Self::cost(&frame)).await;
+        let room = Arc::clone(&self.bytes).acquire_many_owned(Self::queue_cost(&frame)).await;
         let room = room.map_err(|_| ConnectionClosed)?;
         self.queue.send(Queued::Frame(frame, room)).await.map_err(|_| ConnectionClosed)
     }
@@ -70,7 +70,7 @@ impl FrameSender {
     /// Queues a frame without blocking, and drops it if the queue is full. Used by the read task, which must never
     /// wait.
     fn try_send(&self, frame: Frame) {
-        if let Ok(room) = Arc::clone(&self.bytes).try_acquire_many_owned(Self::cost(&frame)) {
+        if let Ok(room) = Arc::clone(&self.bytes).try_acquire_many_owned(Self::queue_cost(&frame)) {
             let _ = self.queue.try_send(Queued::Frame(frame, room));
         }
     }
@@ -227,12 +227,13 @@ impl Mux {
     /// responds to pings, but a dead network path does not.
     fn record_timeout(&self) {
         let missed = self.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1;
-        if missed >= CONSECUTIVE_TIMEOUTS_MAX && self.silence() > self.timing.ping * 2 {
+        if missed >= CONSECUTIVE_TIMEOUTS_MAX && self.time_since_last_frame() > self.timing.ping * 2
+        {
             self.close(format!("{missed} calls in a row went unanswered, and pings too"));
         }
     }
 
-    fn silence(&self) -> Duration {
+    fn time_since_last_frame(&self) -> Duration {
         let last_received = Duration::from_millis(self.last_received_ms.load(Ordering::Relaxed));
         self.started.elapsed().saturating_sub(last_received)
     }
@@ -285,7 +286,7 @@ impl Mux {
                 self.streams.credit(id, body.get_u32_le() as usize)?;
             }
             (FrameType::Ping, _) => self.writer.try_send(Frame::without_body(FrameType::Pong, id)),
-            (FrameType::Pong, _) => self.pong(id),
+            (FrameType::Pong, _) => self.record_pong(id),
             _ => return Err(protocol_error(format!("unexpected {typ:?} frame"))),
         }
         Ok(())
@@ -322,7 +323,7 @@ impl Mux {
         self.spawn.spawn("framed-call", Box::pin(running.track_future(answer)));
     }
 
-    fn pong(&self, id: u64) {
+    fn record_pong(&self, id: u64) {
         let mut ping = lock(&self.ping);
         if let Some((_, left)) = ping.take_if(|(out, _)| *out == id) {
             let us = u64::try_from(left.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
@@ -337,7 +338,7 @@ impl Mux {
         let mut tick = tokio::time::interval(self.timing.ping);
         for number in 0.. {
             tick.tick().await;
-            if self.silence() > silent {
+            if self.time_since_last_frame() > silent {
                 return self.close(format!("silent for {} ms", silent.as_millis()));
             }
             if is_client {

@@ -32,7 +32,7 @@ const STREAMS_MAX: usize = 256;
 
 /// Returns the credit that a message consumes. It is capped at half the window, so that a sender can always afford a
 /// message while one credit batch is outstanding.
-fn cost(body: &Bytes) -> usize {
+fn credit_cost(body: &Bytes) -> usize {
     (body.len() + MESSAGE_OVERHEAD_BYTES).min(WINDOW / 2)
 }
 
@@ -80,9 +80,9 @@ impl Streams {
         }
         let (to_reader, rx) = mpsc::channel(CHANNEL_CAPACITY);
         let (tx, from_writer) = mpsc::channel(CHANNEL_CAPACITY);
-        let pump = Pump { streams: Arc::clone(self), id, writer: writer.clone() };
-        spawn.spawn("framed-in", Box::pin(pump.clone().inbound(arrived_rx, to_reader)));
-        spawn.spawn("framed-out", Box::pin(pump.outbound(from_writer, credit, reset)));
+        let forwarder = StreamForwarder { streams: Arc::clone(self), id, writer: writer.clone() };
+        spawn.spawn("framed-in", Box::pin(forwarder.clone().inbound(arrived_rx, to_reader)));
+        spawn.spawn("framed-out", Box::pin(forwarder.outbound(from_writer, credit, reset)));
         Some(Duplex { tx, rx })
     }
 
@@ -90,7 +90,7 @@ impl Streams {
         let mut entries = lock(&self.entries);
         // Data may still be in flight for a stream that has already ended locally.
         let Some(entry) = entries.get_mut(&id) else { return Ok(()) };
-        entry.unread += cost(&body);
+        entry.unread += credit_cost(&body);
         if entry.unread > WINDOW {
             return Err(protocol_error(format!("stream {id} was sent more than its window")));
         }
@@ -153,13 +153,13 @@ impl Streams {
 }
 
 #[derive(Clone)]
-struct Pump {
+struct StreamForwarder {
     streams: Arc<Streams>,
     id: u64,
     writer: FrameSender,
 }
 
-impl Pump {
+impl StreamForwarder {
     /// Forwards messages from the connection to the service, and returns credit to the peer.
     async fn inbound(
         self,
@@ -174,7 +174,7 @@ impl Pump {
                 () = reader.closed() => break,
             };
             let Some(body) = body else { return };
-            let size = cost(&body);
+            let size = credit_cost(&body);
             if reader.send(body).await.is_err() {
                 break;
             }
@@ -203,7 +203,7 @@ impl Pump {
     ) {
         let send_all = async {
             while let Some(body) = queue.recv().await {
-                let Ok(size) = u32::try_from(cost(&body)) else { return };
+                let Ok(size) = u32::try_from(credit_cost(&body)) else { return };
                 match credit.acquire_many(size).await {
                     Ok(spent) => spent.forget(),
                     Err(_) => return,

@@ -126,16 +126,16 @@ fn peers(store: &Arc<TlsStore>, targets: &[(u64, PeerTarget)]) -> Arc<FramedPeer
 }
 
 async fn start_server_and_client() -> (TestPki, Server, Arc<FramedPeers>) {
-    let world = TestPki::new();
-    let server = Server::start(&world.store(Class::Node, "n2"), ANY_PORT).await;
+    let pki = TestPki::new();
+    let server = Server::start(&pki.store(Class::Node, "n2"), ANY_PORT).await;
     let target = PeerTarget::named(server.addr.to_string(), "us-east-1", "n2");
-    let peers = peers(&world.store(Class::Node, "n1"), &[(2, target)]);
-    (world, server, peers)
+    let peers = peers(&pki.store(Class::Node, "n1"), &[(2, target)]);
+    (pki, server, peers)
 }
 
 #[tokio::test]
 async fn calls_are_answered_in_any_order_over_one_connection() {
-    let (_world, server, peers) = start_server_and_client().await;
+    let (_pki, server, peers) = start_server_and_client().await;
     let slow = peers.call(2, WAIT, Bytes::from_static(b"slow"), HANG_TIMEOUT);
     let fast = async {
         server.service.wait_for_calls(1).await;
@@ -160,7 +160,7 @@ async fn calls_are_answered_in_any_order_over_one_connection() {
 
 #[tokio::test]
 async fn a_stream_keeps_its_order_whatever_the_sizes() {
-    let (_world, _server, peers) = start_server_and_client().await;
+    let (_pki, _server, peers) = start_server_and_client().await;
     let Duplex { tx, mut rx } = peers.stream(2, ECHO).await.unwrap();
     let body = |n: u32| {
         let size = if n.is_multiple_of(100) { 300_000 } else { n as usize % 100 };
@@ -186,7 +186,7 @@ async fn a_stream_keeps_its_order_whatever_the_sizes() {
 
 #[tokio::test]
 async fn unread_stream_is_bounded_and_blocks_no_other_traffic() {
-    let (_world, server, peers) = start_server_and_client().await;
+    let (_pki, server, peers) = start_server_and_client().await;
     let idle = peers.stream(2, FLOOD).await.unwrap();
     // Upper bound in 1 MiB messages: the window plus the queues at both ends.
     let max = (8 << 20) / LARGE + 64 + 64 + 2;
@@ -209,7 +209,7 @@ async fn unread_stream_is_bounded_and_blocks_no_other_traffic() {
 
 #[tokio::test]
 async fn client_reconnects_after_peer_restart() {
-    let (world, server, peers) = start_server_and_client().await;
+    let (pki, server, peers) = start_server_and_client().await;
     assert!(peers.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await.is_ok());
     let mut stream = peers.stream(2, ECHO).await.unwrap();
     let addr = server.addr;
@@ -221,7 +221,7 @@ async fn client_reconnects_after_peer_restart() {
     let down = peers.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await;
     assert_eq!(down, Err(CallError::Unreachable), "fails immediately, not at the timeout");
 
-    let _again = Server::start(&world.store(Class::Node, "n2"), addr).await;
+    let _again = Server::start(&pki.store(Class::Node, "n2"), addr).await;
     wait_until("connected again", || peers.status()[&2].connected).await;
     assert!(peers.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await.is_ok());
     wait_until("the round trip was measured", || peers.status()[&2].rtt.is_some()).await;
@@ -229,14 +229,14 @@ async fn client_reconnects_after_peer_restart() {
 
 #[tokio::test]
 async fn credential_reload_reconnects_without_failing_calls() {
-    let world = TestPki::new();
-    let server = Server::start(&world.store(Class::Node, "n2"), ANY_PORT).await;
-    let store = world.store(Class::Node, "n1");
+    let pki = TestPki::new();
+    let server = Server::start(&pki.store(Class::Node, "n2"), ANY_PORT).await;
+    let store = pki.store(Class::Node, "n1");
     let peers = peers(&store, &[(2, PeerTarget::at(server.addr.to_string()))]);
     let slow = peers.call(2, WAIT, Bytes::from_static(b"slow"), HANG_TIMEOUT);
     let reload = async {
         server.service.wait_for_calls(1).await;
-        world.write("n1", &world.leaf(&store.id()));
+        pki.write("n1", &pki.leaf(&store.id()));
         assert!(store.reload_if_changed().unwrap());
         let moved = async {
             while server.service.connections() < 2 {
@@ -253,14 +253,14 @@ async fn credential_reload_reconnects_without_failing_calls() {
 
 #[tokio::test]
 async fn in_flight_call_completes_while_the_server_drains() {
-    let (_world, server, peers) = start_server_and_client().await;
-    let desk = Arc::clone(&server.service);
+    let (_pki, server, peers) = start_server_and_client().await;
+    let service = Arc::clone(&server.service);
     let call = peers.call(2, WAIT, Bytes::from_static(b"last"), HANG_TIMEOUT);
     let stop = async {
-        desk.wait_for_calls(1).await;
+        service.wait_for_calls(1).await;
         let stopping = tokio::spawn(server.stop());
         wait_until("the client received Bye", || !peers.status()[&2].connected).await;
-        desk.release.notify_one();
+        service.release.notify_one();
         stopping.await.unwrap();
     };
     let (answer, ()) = tokio::join!(call, stop);
@@ -269,7 +269,7 @@ async fn in_flight_call_completes_while_the_server_drains() {
 
 #[tokio::test]
 async fn errors_distinguish_unanswered_calls_from_unsent_calls() {
-    let (world, server, peers) = start_server_and_client().await;
+    let (pki, server, peers) = start_server_and_client().await;
     let unknown_peer = peers.call(9, ECHO, Bytes::new(), HANG_TIMEOUT).await;
     assert_eq!(unknown_peer, Err(CallError::Unreachable));
 
@@ -287,7 +287,7 @@ async fn errors_distinguish_unanswered_calls_from_unsent_calls() {
 
     // The server does not accept workers. The client learns of the rejection before it sends the call.
     let target = PeerTarget::at(server.addr.to_string());
-    let worker = super::tests::peers(&world.store(Class::Worker, "w1"), &[(2, target)]);
+    let worker = super::tests::peers(&pki.store(Class::Worker, "w1"), &[(2, target)]);
     let refused = worker.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await;
     assert_eq!(refused, Err(CallError::Unreachable));
     let cause = worker.status()[&2].disconnect_reason.clone().unwrap_or_default();
@@ -295,7 +295,7 @@ async fn errors_distinguish_unanswered_calls_from_unsent_calls() {
 
     // The client rejects a server with the wrong node id.
     let other = PeerTarget::named(server.addr.to_string(), "us-east-1", "n3");
-    let wrong = super::tests::peers(&world.store(Class::Node, "n1"), &[(3, other)]);
+    let wrong = super::tests::peers(&pki.store(Class::Node, "n1"), &[(3, other)]);
     assert_eq!(wrong.call(3, ECHO, Bytes::new(), HANG_TIMEOUT).await, Err(CallError::Unreachable));
     let cause = wrong.status()[&3].disconnect_reason.clone().unwrap_or_default();
     assert!(cause.contains("wrong_id"), "{cause}");

@@ -81,19 +81,19 @@ async fn events(headers: HeaderMap) -> ([(&'static str, &'static str); 1], Body)
 
 /// Starts a server, and returns it with a client that it accepts.
 async fn start_server_and_client() -> (TestPki, TestServer, HttpsClient) {
-    let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), ANY_PORT).await;
-    let ana = client(&world, Class::Person, "ana");
-    (world, server, ana)
+    let pki = TestPki::new();
+    let server = TestServer::start(&pki.store(Class::Node, "n1"), ANY_PORT).await;
+    let ana = client(&pki, Class::Person, "ana");
+    (pki, server, ana)
 }
 
-fn client(world: &TestPki, class: Class, name: &str) -> HttpsClient {
-    HttpsClient::new(&world.store(class, name), Expect::nodes(CLUSTER))
+fn client(pki: &TestPki, class: Class, name: &str) -> HttpsClient {
+    HttpsClient::new(&pki.store(class, name), Expect::nodes(CLUSTER))
 }
 
 #[tokio::test]
 async fn handlers_see_client_identity_and_connections_are_reused() {
-    let (_world, server, ana) = start_server_and_client().await;
+    let (_pki, server, ana) = start_server_and_client().await;
     for _ in 0..5 {
         let answer =
             ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
@@ -110,10 +110,10 @@ async fn handlers_see_client_identity_and_connections_are_reused() {
 
 #[tokio::test]
 async fn client_reconnects_after_server_restart() {
-    let world = TestPki::new();
-    let store = world.store(Class::Node, "n1");
+    let pki = TestPki::new();
+    let store = pki.store(Class::Node, "n1");
     let server = TestServer::start(&store, ANY_PORT).await;
-    let ana = client(&world, Class::Person, "ana");
+    let ana = client(&pki, Class::Person, "ana");
     ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
     let (endpoint, addr) = (server.endpoint.clone(), server.addr);
     server.stop().await;
@@ -132,9 +132,9 @@ async fn client_reconnects_after_server_restart() {
 
 /// Sends a request to a server that reads its head and passes the connection to `then`. Returns the client's error.
 async fn failed_request(then: impl AsyncFnOnce(MtlsIo)) -> HttpError {
-    let world = TestPki::new();
-    let mut listener = listen(&world.store(Class::Node, "n1"), ANY_PORT).await;
-    let (endpoint, ana) = (listener.addr().to_string(), client(&world, Class::Person, "ana"));
+    let pki = TestPki::new();
+    let mut listener = listen(&pki.store(Class::Node, "n1"), ANY_PORT).await;
+    let (endpoint, ana) = (listener.addr().to_string(), client(&pki, Class::Person, "ana"));
     let serve = async {
         let (mut io, _) = listener.next().await;
         let mut request = Vec::new();
@@ -172,18 +172,18 @@ async fn unanswered_request_is_never_reported_as_unsent() {
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::Timeout(_), .. }), "{answer}");
 
     // The response exceeds the body size limit.
-    let (_world, server, ana) = start_server_and_client().await;
+    let (_pki, server, ana) = start_server_and_client().await;
     let answer = ana.send(&server.endpoint, Request::get("/huge"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::TooLarge, .. }), "{answer}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsent_request_reports_its_cause() {
-    let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), ANY_PORT).await;
+    let pki = TestPki::new();
+    let server = TestServer::start(&pki.store(Class::Node, "n1"), ANY_PORT).await;
 
     // The server rejects worker certificates. A TLS 1.3 client learns this only after it has started sending.
-    let worker = client(&world, Class::Worker, "w1");
+    let worker = client(&pki, Class::Worker, "w1");
     for _ in 0..100 {
         // The body is large enough to be still in flight when the server rejects the client.
         let request = Request::json(Method::POST, "/echo", vec![b'x'; 4 << 20]);
@@ -194,7 +194,7 @@ async fn unsent_request_reports_its_cause() {
     assert_eq!(server.connections.load(Ordering::SeqCst), 0);
 
     // The client rejects the server's certificate.
-    let ana = world.store(Class::Person, "ana");
+    let ana = pki.store(Class::Person, "ana");
     let picky = HttpsClient::new(&ana, Expect::workers(CLUSTER));
     let error =
         picky.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap_err();
@@ -220,7 +220,7 @@ async fn unsent_request_reports_its_cause() {
 
 #[tokio::test]
 async fn event_streams_deliver_resume_and_time_out() {
-    let (_world, server, ana) = start_server_and_client().await;
+    let (_pki, server, ana) = start_server_and_client().await;
     let mut events = ana.events(&server.endpoint, "/events", None, HANG_TIMEOUT).await.unwrap();
     let first = events.next().await.unwrap().unwrap();
     assert_eq!((first.id.as_str(), first.name.as_str()), ("01", "lease"));
@@ -245,7 +245,7 @@ async fn event_streams_deliver_resume_and_time_out() {
 
 #[tokio::test]
 async fn shutdown_finishes_requests_and_aborts_endless_streams() {
-    let (world, server, ana) = start_server_and_client().await;
+    let (pki, server, ana) = start_server_and_client().await;
     // This handler triggers the shutdown and responds after it has begun.
     let stop = server.stop.clone();
     let stop_and_respond = move || async move {
@@ -254,7 +254,7 @@ async fn shutdown_finishes_requests_and_aborts_endless_streams() {
         "done"
     };
     let slow = Router::new().route("/slow", get(stop_and_respond));
-    let listener = listen(&world.store(Class::Node, "n2"), ANY_PORT).await;
+    let listener = listen(&pki.store(Class::Node, "n2"), ANY_PORT).await;
     let endpoint = listener.addr().to_string();
     let serving = tokio::spawn(serve_http(listener, slow, server.stop.clone()));
     // This event stream never ends on its own.
@@ -273,9 +273,9 @@ async fn shutdown_finishes_requests_and_aborts_endless_streams() {
 
 #[tokio::test]
 async fn one_http2_connection_carries_many_requests_at_once() {
-    let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), ANY_PORT).await;
-    let tls = world.store(Class::Person, "ana").client(Expect::nodes(CLUSTER), Protocol::Http2);
+    let pki = TestPki::new();
+    let server = TestServer::start(&pki.store(Class::Node, "n1"), ANY_PORT).await;
+    let tls = pki.store(Class::Person, "ana").client(Expect::nodes(CLUSTER), Protocol::Http2);
     let io = TokioIo::new(tls.dial(&server.endpoint, HANG_TIMEOUT).await.unwrap());
     let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
     let (sender, connection) = shaken.unwrap();
@@ -305,12 +305,12 @@ async fn one_http2_connection_carries_many_requests_at_once() {
 
 #[tokio::test]
 async fn new_credentials_are_used_at_once() {
-    let world = TestPki::new();
-    let server = TestServer::start(&world.store(Class::Node, "n1"), ANY_PORT).await;
-    let store = world.store(Class::Person, "ana");
+    let pki = TestPki::new();
+    let server = TestServer::start(&pki.store(Class::Node, "n1"), ANY_PORT).await;
+    let store = pki.store(Class::Person, "ana");
     let ana = HttpsClient::new(&store, Expect::nodes(CLUSTER));
     ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
-    world.write("ana", &world.leaf(&store.id()));
+    pki.write("ana", &pki.leaf(&store.id()));
     assert!(store.reload_if_changed().unwrap());
     ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
     assert_eq!(server.connections.load(Ordering::SeqCst), 2, "the old connection was not reused");

@@ -16,8 +16,8 @@ async fn dial(client: &Arc<TlsStore>, to: SocketAddr) -> TlsIo {
 
 #[tokio::test]
 async fn tcp_health_check_is_not_counted_as_a_rejection() {
-    let world = TestPki::new();
-    let store = world.store(Class::Node, "n1");
+    let pki = TestPki::new();
+    let store = pki.store(Class::Node, "n1");
     // Allow one handshake at a time, so that connections are counted in order of arrival.
     let listener =
         listen_for_nodes(&store, ListenerLimits { handshakes: 1, ..ListenerLimits::default() })
@@ -38,11 +38,11 @@ async fn tcp_health_check_is_not_counted_as_a_rejection() {
 
 #[tokio::test]
 async fn connections_are_limited_per_identity() {
-    let world = TestPki::new();
-    let store = world.store(Class::Node, "n1");
+    let pki = TestPki::new();
+    let store = pki.store(Class::Node, "n1");
     let limits = ListenerLimits { connections_per_identity: 1, ..ListenerLimits::default() };
     let mut listener = listen_for_nodes(&store, limits).await;
-    let (greedy, other) = (world.store(Class::Node, "n2"), world.store(Class::Node, "n3"));
+    let (greedy, other) = (pki.store(Class::Node, "n2"), pki.store(Class::Node, "n3"));
     let (_first_end, (first, _)) = tokio::join!(dial(&greedy, listener.addr()), listener.next());
     let mut second = dial(&greedy, listener.addr()).await;
     let closed = tokio::time::timeout(HANG_TIMEOUT, second.read_u8()).await.expect("it is closed");
@@ -57,18 +57,18 @@ async fn connections_are_limited_per_identity() {
 
 #[tokio::test]
 async fn peer_revoked_during_its_handshake_is_rejected() {
-    let world = TestPki::new();
-    let folder = world.write_node("n1", &[]);
+    let pki = TestPki::new();
+    let folder = pki.write_node("n1", &[]);
     let store = load_store(&folder);
     let mut listener = listen_for_nodes(&store, ListenerLimits::default()).await;
 
-    let (before, slow) = (world.leaf(&id(Class::Node, "n2")), world.leaf(&id(Class::Node, "n3")));
-    let connected = world.store_with_leaf("n2", &before);
+    let (before, slow) = (pki.leaf(&id(Class::Node, "n2")), pki.leaf(&id(Class::Node, "n3")));
+    let connected = pki.store_with_leaf("n2", &before);
     let (_end, (mut served, _)) = tokio::join!(dial(&connected, listener.addr()), listener.next());
 
     // A relay delays the server's reply to the ClientHello until the revocation list has been reloaded.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (client, at) = (world.store_with_leaf("n3", &slow), relay.local_addr().unwrap());
+    let (client, at) = (pki.store_with_leaf("n3", &slow), relay.local_addr().unwrap());
     let dialing = tokio::spawn(async move { dial(&client, at).await });
     let (mut near, _) = relay.accept().await.unwrap();
     let mut far = TcpStream::connect(listener.addr()).await.unwrap();
@@ -77,7 +77,7 @@ async fn peer_revoked_during_its_handshake_is_rejected() {
     far.write_all(&bytes[..greeting]).await.unwrap();
     let answer = far.read(&mut bytes).await.unwrap();
 
-    world.write_crl(&folder, &[&before, &slow]);
+    pki.write_crl(&folder, &[&before, &slow]);
     store.reload().unwrap();
     // The existing connection is closed, which shows that the listener has rechecked its open connections.
     let cut = tokio::time::timeout(HANG_TIMEOUT, served.read_u8()).await.expect("it is cut");

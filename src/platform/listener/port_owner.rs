@@ -22,7 +22,7 @@ pub fn describe_port_owner(port: u16) -> Option<String> {
     processes
         .filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok())
         .find(|pid| owns_any_socket(*pid, &sockets))
-        .map(|pid| format!("pid {pid} ({})", command(pid)))
+        .map(|pid| format!("pid {pid} ({})", command_line(pid)))
 }
 
 /// Returns the inodes of the sockets that listen on `port` in a `/proc/net/tcp` table.
@@ -44,7 +44,7 @@ fn owns_any_socket(pid: u32, sockets: &[String]) -> bool {
         .any(|target| sockets.iter().any(|socket| target == Path::new(socket)))
 }
 
-fn command(pid: u32) -> String {
+fn command_line(pid: u32) -> String {
     let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let text = String::from_utf8_lossy(&words).replace('\0', " ");
     match text.trim() {

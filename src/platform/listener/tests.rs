@@ -28,9 +28,9 @@ async fn listen(store: &Arc<TlsStore>, expect: Expect) -> MtlsListener {
 }
 
 /// Builds a TLS client that presents any given certificate, or none, without the validation that our clients apply.
-fn unchecked_client(world: &TestPki, leaf: Option<&Leaf>) -> TlsConnector {
+fn unchecked_client(pki: &TestPki, leaf: Option<&Leaf>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
-    let root = CertificateDer::from_pem_slice(world.authority.cert_pem().as_bytes()).unwrap();
+    let root = CertificateDer::from_pem_slice(pki.authority.cert_pem().as_bytes()).unwrap();
     roots.add(root).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
@@ -65,9 +65,9 @@ async fn expect_rejection(connector: TlsConnector, addr: SocketAddr) -> String {
 
 #[tokio::test]
 async fn invalid_certificates_are_rejected_and_counted_by_reason() {
-    let world = TestPki::new();
-    let revoked = world.leaf(&id(Class::Node, "n8"));
-    let store = load_store(&world.write_node("n1", &[&revoked]));
+    let pki = TestPki::new();
+    let revoked = pki.leaf(&id(Class::Node, "n8"));
+    let store = load_store(&pki.write_node("n1", &[&revoked]));
     let expect = Expect::nodes(CLUSTER).in_region("us-east-1").with_id("n2");
     let mut listener = listen(&store, expect).await;
     let mut logins = store.refusals().logins();
@@ -81,19 +81,19 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
     let cases = [
         (Reason::NoCertificate, None, "CertificateRequired"),
         (Reason::UnknownCa, Some(foreign.issue(&n2, one_hour_validity()).unwrap()), "UnknownCA"),
-        (Reason::OtherCluster, Some(world.leaf(&staging)), "CertificateUnknown"),
-        (Reason::OtherCluster, Some(world.leaf(&domain)), "CertificateUnknown"),
-        (Reason::WrongClass, Some(world.leaf(&id(Class::Worker, "n2"))), "CertificateUnknown"),
-        (Reason::WrongId, Some(world.leaf(&id(Class::Node, "n3"))), "CertificateUnknown"),
-        (Reason::WrongId, Some(world.leaf(&elsewhere)), "CertificateUnknown"),
-        (Reason::Expired, Some(world.authority.issue(&n2, PAST).unwrap()), "CertificateExpired"),
-        (Reason::Expired, Some(world.authority.issue(&n2, future).unwrap()), "CertificateExpired"),
+        (Reason::OtherCluster, Some(pki.leaf(&staging)), "CertificateUnknown"),
+        (Reason::OtherCluster, Some(pki.leaf(&domain)), "CertificateUnknown"),
+        (Reason::WrongClass, Some(pki.leaf(&id(Class::Worker, "n2"))), "CertificateUnknown"),
+        (Reason::WrongId, Some(pki.leaf(&id(Class::Node, "n3"))), "CertificateUnknown"),
+        (Reason::WrongId, Some(pki.leaf(&elsewhere)), "CertificateUnknown"),
+        (Reason::Expired, Some(pki.authority.issue(&n2, PAST).unwrap()), "CertificateExpired"),
+        (Reason::Expired, Some(pki.authority.issue(&n2, future).unwrap()), "CertificateExpired"),
         (Reason::Revoked, Some(revoked), "CertificateRevoked"),
     ];
     let mut counted = [0; Reason::ALL.len()];
     for (reason, leaf, alert) in cases {
         let message =
-            expect_rejection(unchecked_client(&world, leaf.as_ref()), listener.addr()).await;
+            expect_rejection(unchecked_client(&pki, leaf.as_ref()), listener.addr()).await;
         assert!(message.contains(alert), "{reason:?}: the client received {message:?}");
         counted[reason as usize] += 1;
         for other in Reason::ALL {
@@ -107,18 +107,16 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
                 let text = login.to_string();
                 assert_eq!(login.reason, reason);
                 assert!(login.id.is_some_and(|id| text.contains(&id.to_string())), "{text}");
-                let serial: String =
-                    leaf.generate_serial.iter().map(|b| format!("{b:02x}")).collect();
+                let serial: String = leaf.serial.iter().map(|b| format!("{b:02x}")).collect();
                 assert!(login.serial.is_some_and(|reported| reported.ends_with(&serial)), "{text}");
             }
             (_, reported) => panic!("{reason:?}: {reported:?}"),
         }
     }
     // A valid certificate is accepted, which shows that the port works.
-    let good = world.leaf(&n2);
+    let good = pki.leaf(&n2);
     let addr = listener.addr().to_string();
-    let client =
-        world.store_with_leaf("n2", &good).client(Expect::nodes(CLUSTER), Protocol::Framed);
+    let client = pki.store_with_leaf("n2", &good).client(Expect::nodes(CLUSTER), Protocol::Framed);
     let (dialed, (_, peer)) = tokio::join!(client.dial(&addr, HANG_TIMEOUT), async {
         tokio::time::timeout(HANG_TIMEOUT, listener.next()).await.unwrap()
     });
@@ -141,8 +139,8 @@ fn tls12_hello() -> Vec<u8> {
 
 #[tokio::test]
 async fn tls12_silent_and_plaintext_clients_are_rejected_and_counted() {
-    let world = TestPki::new();
-    let store = world.store(Class::Node, "n1");
+    let pki = TestPki::new();
+    let store = pki.store(Class::Node, "n1");
     let cases = [
         (Reason::TlsVersion, tls12_hello(), HANG_TIMEOUT),
         (Reason::Timeout, Vec::new(), Duration::from_millis(100)),
@@ -163,14 +161,14 @@ async fn tls12_silent_and_plaintext_clients_are_rejected_and_counted() {
 
 #[tokio::test]
 async fn client_rejects_an_unexpected_server_identity() {
-    let world = TestPki::new();
-    let server = world.leaf(&id(Class::Worker, "w1"));
-    let store = world.store_with_leaf("w1", &server);
+    let pki = TestPki::new();
+    let server = pki.leaf(&id(Class::Worker, "w1"));
+    let store = pki.store_with_leaf("w1", &server);
     let listener = listen(&store, Expect::anyone(CLUSTER)).await;
     let addr = listener.addr().to_string();
 
-    let client = world.store(Class::Node, "n1");
-    let revoking = load_store(&world.write_node("n2", &[&server]));
+    let client = pki.store(Class::Node, "n1");
+    let revoking = load_store(&pki.write_node("n2", &[&server]));
     let foreign = TestPki::new().store(Class::Node, "n1");
     for (expected, store, expect) in [
         (Reason::OtherCluster, &client, Expect::workers("staging")),
@@ -189,8 +187,8 @@ async fn client_rejects_an_unexpected_server_identity() {
 
 #[tokio::test]
 async fn alpn_mismatch_fails_the_handshake() {
-    let world = TestPki::new();
-    let store = world.store(Class::Node, "n1");
+    let pki = TestPki::new();
+    let store = pki.store(Class::Node, "n1");
     let listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let client = store.client(Expect::nodes(CLUSTER), Protocol::Http);
     let error = client.dial(&listener.addr().to_string(), HANG_TIMEOUT).await.unwrap_err();
@@ -217,15 +215,15 @@ fn server_certificate(client: &TlsIo) -> CertificateDer<'static> {
 
 #[tokio::test]
 async fn reloaded_certificate_applies_only_to_new_connections() {
-    let world = TestPki::new();
+    let pki = TestPki::new();
     let n1 = id(Class::Node, "n1");
-    let store = world.store_with_leaf("n1", &world.leaf(&n1));
-    let client = world.store(Class::Node, "n2");
+    let store = pki.store_with_leaf("n1", &pki.leaf(&n1));
+    let client = pki.store(Class::Node, "n2");
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let (mut before, mut served) = connected(&mut listener, &client).await;
 
     assert!(!store.reload_if_changed().unwrap(), "nothing changed yet");
-    world.write("n1", &world.leaf(&n1));
+    pki.write("n1", &pki.leaf(&n1));
     assert!(store.reload_if_changed().unwrap());
 
     let (after, _served) = connected(&mut listener, &client).await;
@@ -235,34 +233,34 @@ async fn reloaded_certificate_applies_only_to_new_connections() {
 
 #[tokio::test]
 async fn failed_reload_keeps_the_old_credentials() {
-    let world = TestPki::new();
+    let pki = TestPki::new();
     let n1 = id(Class::Node, "n1");
-    let folder = world.write("n1", &world.leaf(&n1));
+    let folder = pki.write("n1", &pki.leaf(&n1));
     let store = load_store(&folder);
-    let client = world.store(Class::Node, "n2");
+    let client = pki.store(Class::Node, "n2");
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let (before, _served) = connected(&mut listener, &client).await;
     let good_key = std::fs::read(folder.join("key.pem")).unwrap();
 
     // The new certificate is written before its key.
-    let next = world.leaf(&n1);
+    let next = pki.leaf(&n1);
     std::fs::write(folder.join("cert.pem"), &next.cert_pem).unwrap();
     assert!(matches!(store.reload_if_changed(), Err(TlsError::Key { .. })));
     // The credentials are valid but belong to another identity.
-    world.write("n1", &world.leaf(&id(Class::Node, "n9")));
+    pki.write("n1", &pki.leaf(&id(Class::Node, "n9")));
     assert!(matches!(store.reload_if_changed(), Err(TlsError::OtherIdentity { .. })));
     // The CA file is not PEM.
     std::fs::write(folder.join("ca.pem"), "nothing").unwrap();
     assert!(matches!(store.reload_if_changed(), Err(TlsError::File(PemError::Empty { .. }))));
     // The certificate has expired.
-    world.write("n1", &world.authority.issue(&n1, PAST).unwrap());
+    pki.write("n1", &pki.authority.issue(&n1, PAST).unwrap());
     assert!(matches!(store.reload_if_changed(), Err(TlsError::NotValid { .. })));
 
     let (after, _served) = connected(&mut listener, &client).await;
     assert_eq!(server_certificate(&before), server_certificate(&after), "it was replaced");
 
     // Valid files are loaded again after the failures.
-    world.write("n1", &world.leaf(&n1));
+    pki.write("n1", &pki.leaf(&n1));
     assert!(store.reload_if_changed().unwrap());
     assert_ne!(std::fs::read(folder.join("key.pem")).unwrap(), good_key);
     let (after, _served) = connected(&mut listener, &client).await;
@@ -271,11 +269,11 @@ async fn failed_reload_keeps_the_old_credentials() {
 
 #[tokio::test]
 async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
-    let world = TestPki::new();
+    let pki = TestPki::new();
     let n1 = id(Class::Node, "n1");
     let brief = Validity { to_unix_s: one_hour_validity().to_unix_s - 600, ..one_hour_validity() };
-    let first = world.authority.issue(&n1, brief).unwrap();
-    let store = world.store_with_leaf("n1", &first);
+    let first = pki.authority.issue(&n1, brief).unwrap();
+    let store = pki.store_with_leaf("n1", &first);
     let metrics = crate::metrics::Metrics::new();
     store.export(&metrics);
     let shown = |unix_s: u64| format!("_certificate_expiry_seconds{{class=\"node\"}} {unix_s}\n");
@@ -286,7 +284,7 @@ async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
     // Let the watch task install its signal handler.
     tokio::task::yield_now().await;
     let mut changes = store.changes();
-    world.write("n1", &world.leaf(&n1));
+    pki.write("n1", &pki.leaf(&n1));
     let itself = rustix::process::getpid();
     rustix::process::kill_process(itself, rustix::process::Signal::HUP).unwrap();
     tokio::time::timeout(HANG_TIMEOUT, changes.changed()).await.unwrap().unwrap();
@@ -298,19 +296,19 @@ async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
 
 #[tokio::test]
 async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
-    let world = TestPki::new();
-    let folder = world.write_node("n1", &[]);
+    let pki = TestPki::new();
+    let folder = pki.write_node("n1", &[]);
     let store = load_store(&folder);
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
 
-    let bad = world.leaf(&id(Class::Node, "n2"));
+    let bad = pki.leaf(&id(Class::Node, "n2"));
     let (mut bad_end, mut bad_served) =
-        connected(&mut listener, &world.store_with_leaf("n2", &bad)).await;
+        connected(&mut listener, &pki.store_with_leaf("n2", &bad)).await;
     let (mut good_end, mut good_served) =
-        connected(&mut listener, &world.store(Class::Node, "n3")).await;
+        connected(&mut listener, &pki.store(Class::Node, "n3")).await;
     assert_eq!(echo(&mut bad_end, &mut bad_served).await.unwrap(), b'x');
 
-    world.write_crl(&folder, &[&bad]);
+    pki.write_crl(&folder, &[&bad]);
     store.reload().unwrap();
     // The reload aborts the revoked peer's connection.
     let cut = tokio::time::timeout(HANG_TIMEOUT, bad_served.read_u8()).await.expect("is cut off");
@@ -323,8 +321,8 @@ async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
 #[test]
 fn exposed_key_is_rejected_with_its_path_and_mode() {
     use std::os::unix::fs::PermissionsExt as _;
-    let world = TestPki::new();
-    let folder = world.write("n1", &world.leaf(&id(Class::Node, "n1")));
+    let pki = TestPki::new();
+    let folder = pki.write("n1", &pki.leaf(&id(Class::Node, "n1")));
     let key = folder.join("key.pem");
     for mode in [0o640, 0o604, 0o660] {
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode)).unwrap();
@@ -338,8 +336,8 @@ fn exposed_key_is_rejected_with_its_path_and_mode() {
 
 #[tokio::test]
 async fn port_in_use_error_names_the_owning_process() {
-    let world = TestPki::new();
-    let store = world.store(Class::Node, "n1");
+    let pki = TestPki::new();
+    let store = pki.store(Class::Node, "n1");
     let first = listen(&store, Expect::nodes(CLUSTER)).await;
     let tls = store.server(Expect::nodes(CLUSTER), Protocol::Http);
     let error =
@@ -354,8 +352,8 @@ async fn port_in_use_error_names_the_owning_process() {
 
 #[tokio::test]
 async fn connections_beyond_the_bound_wait_until_one_closes() {
-    let world = TestPki::new();
-    let store = world.store(Class::Node, "n1");
+    let pki = TestPki::new();
+    let store = pki.store(Class::Node, "n1");
     let limits = ListenerLimits { connections: 1, ..ListenerLimits::default() };
     let mut listener = listen_for_nodes(&store, limits).await;
     let (_first_end, first) = connected(&mut listener, &store).await;
@@ -374,33 +372,33 @@ async fn connections_beyond_the_bound_wait_until_one_closes() {
 
 /// Returns a new CA and the folder in which it is saved.
 fn saved_authority() -> (TestPki, std::path::PathBuf) {
-    let world = TestPki::new();
-    let folder = world.dir.path().join("authority");
-    world.authority.write(&folder).unwrap();
-    (world, folder)
+    let pki = TestPki::new();
+    let folder = pki.dir.path().join("authority");
+    pki.authority.write(&folder).unwrap();
+    (pki, folder)
 }
 
 #[test]
 fn ca_loaded_from_disk_issues_valid_certificates() {
-    let (world, folder) = saved_authority();
+    let (pki, folder) = saved_authority();
     let again = Authority::load(&folder).unwrap();
     assert_eq!((again.trust_domain(), again.cluster()), (DOMAIN, CLUSTER));
     // A certificate signed by the loaded CA verifies against the original CA's certificate.
     let leaf = again.issue(&id(Class::Node, "n1"), one_hour_validity()).unwrap();
-    let store = world.store_with_leaf("n1", &leaf);
+    let store = pki.store_with_leaf("n1", &leaf);
     assert_eq!(store.id(), leaf.id);
 
     let other = Authority::new(DOMAIN, CLUSTER).unwrap();
-    other.write(&world.dir.path().join("other")).unwrap();
-    std::fs::copy(world.dir.path().join("other/ca.key"), folder.join("ca.key")).unwrap();
+    other.write(&pki.dir.path().join("other")).unwrap();
+    std::fs::copy(pki.dir.path().join("other/ca.key"), folder.join("ca.key")).unwrap();
     let error = Authority::load(&folder).err().unwrap().to_string();
     assert!(error.contains("does not belong"), "{error}");
 }
 
 #[test]
 fn concurrent_ca_creation_leaves_one_intact_ca() {
-    let world = TestPki::new();
-    let folder = world.dir.path().join("authority");
+    let pki = TestPki::new();
+    let folder = pki.dir.path().join("authority");
     let make = || Authority::new(DOMAIN, CLUSTER).unwrap().write(&folder);
     let made = std::thread::scope(|scope| {
         [scope.spawn(make), scope.spawn(make)].map(|making| making.join().unwrap())
@@ -411,40 +409,40 @@ fn concurrent_ca_creation_leaves_one_intact_ca() {
 
 #[test]
 fn revocation_does_not_overwrite_a_foreign_crl() {
-    let (world, folder) = saved_authority();
+    let (pki, folder) = saved_authority();
     let other =
         Authority::new(DOMAIN, CLUSTER).unwrap().revoke(&[vec![7]], one_hour_validity()).unwrap();
     let own = std::fs::read_to_string(folder.join("crl.pem")).unwrap();
     std::fs::write(folder.join("crl.pem"), own + &other).unwrap();
-    let cert = world.write("a", &world.leaf(&id(Class::Node, "a"))).join("cert.pem");
-    let refused = world.authority.add_to_crl(&folder, &cert);
+    let cert = pki.write("a", &pki.leaf(&id(Class::Node, "a"))).join("cert.pem");
+    let refused = pki.authority.add_to_crl(&folder, &cert);
     assert!(matches!(refused, Err(PkiError::OtherList { .. })), "{refused:?}");
 }
 
 #[test]
 fn csr_is_signed_only_for_its_own_identity() {
-    let world = TestPki::new();
+    let pki = TestPki::new();
     let n1 = id(Class::Node, "n1");
     let request = crate::pki::request(&n1, &["localhost", "127.0.0.1"]).unwrap();
-    let folder = world.dir.path().join("n1");
+    let folder = pki.dir.path().join("n1");
     request.write(&folder).unwrap();
-    let other = world.authority.sign(&request.csr_pem, &id(Class::Node, "n2"), one_hour_validity());
+    let other = pki.authority.sign(&request.csr_pem, &id(Class::Node, "n2"), one_hour_validity());
     assert!(matches!(other, Err(PkiError::OtherRequest { .. })));
 
-    let cert = world.authority.sign(&request.csr_pem, &n1, one_hour_validity()).unwrap();
+    let cert = pki.authority.sign(&request.csr_pem, &n1, one_hour_validity()).unwrap();
     std::fs::write(folder.join("cert.pem"), cert).unwrap();
-    std::fs::write(folder.join("ca.pem"), world.authority.cert_pem()).unwrap();
+    std::fs::write(folder.join("ca.pem"), pki.authority.cert_pem()).unwrap();
     assert_eq!(load_store(&folder).id(), n1);
 }
 
 /// Writes credentials with a leaf issued by `signer`, plus the `trusted` CAs and their revocation lists.
 fn write_credentials(
-    world: &TestPki,
+    pki: &TestPki,
     signer: &Authority,
     trusted: &[(&Authority, &str)],
 ) -> TlsFiles {
     let leaf = signer.issue(&id(Class::Node, "n1"), one_hour_validity()).unwrap();
-    let folder = world.write_with_ca(signer, "n1", &leaf);
+    let folder = pki.write_with_ca(signer, "n1", &leaf);
     let roots: String = trusted.iter().map(|(authority, _)| authority.cert_pem()).collect();
     let lists: String = trusted.iter().map(|(_, list)| *list).collect();
     std::fs::write(folder.join("ca.pem"), roots).unwrap();
@@ -454,13 +452,13 @@ fn write_credentials(
 
 #[test]
 fn both_cas_and_their_crls_are_trusted_during_rotation() {
-    let world = TestPki::new();
-    let (old, new) = (&world.authority, &Authority::new(DOMAIN, CLUSTER).unwrap());
+    let pki = TestPki::new();
+    let (old, new) = (&pki.authority, &Authority::new(DOMAIN, CLUSTER).unwrap());
     let list = |authority: &Authority| authority.revoke(&[], one_hour_validity()).unwrap();
     let (lists, both) = ((list(old), list(new)), [old, new]);
     for signer in both {
         let trusted = [(old, lists.0.as_str()), (new, lists.1.as_str())];
-        let store = TlsStore::load(write_credentials(&world, signer, &trusted)).unwrap();
+        let store = TlsStore::load(write_credentials(&pki, signer, &trusted)).unwrap();
         let seen = store.credentials();
         let trusted: Vec<_> = seen.trusts.iter().map(|root| &root.authority).collect();
         let listed: Vec<_> = seen.revocations.iter().map(|list| &list.authority).collect();
@@ -469,8 +467,8 @@ fn both_cas_and_their_crls_are_trusted_during_rotation() {
         assert_eq!(seen.presents.authority, seen.trusts[of.unwrap()].authority);
     }
     // A certificate from the new CA is rejected until that CA is trusted, and the current credentials stay in use.
-    let store = TlsStore::load(write_credentials(&world, old, &[(old, &lists.0)])).unwrap();
-    write_credentials(&world, new, &[(old, &lists.0)]);
+    let store = TlsStore::load(write_credentials(&pki, old, &[(old, &lists.0)])).unwrap();
+    write_credentials(&pki, new, &[(old, &lists.0)]);
     assert!(matches!(store.reload(), Err(TlsError::NotValid { .. })));
     let seen = store.credentials();
     assert_eq!(seen.presents.authority, seen.trusts[0].authority);
@@ -479,16 +477,16 @@ fn both_cas_and_their_crls_are_trusted_during_rotation() {
 
 #[test]
 fn duplicate_ca_names_are_rejected_when_crls_are_used() {
-    let world = TestPki::new();
+    let pki = TestPki::new();
     let namesake = || {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "corporate");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()
     };
-    let list = world.authority.revoke(&[], one_hour_validity()).unwrap();
-    let files = write_credentials(&world, &world.authority, &[(&world.authority, &list)]);
-    let roots = [world.authority.cert_pem(), &namesake(), &namesake()].concat();
+    let list = pki.authority.revoke(&[], one_hour_validity()).unwrap();
+    let files = write_credentials(&pki, &pki.authority, &[(&pki.authority, &list)]);
+    let roots = [pki.authority.cert_pem(), &namesake(), &namesake()].concat();
     std::fs::write(&files.ca, roots).unwrap();
     let error = TlsStore::load(files.clone()).err().unwrap().to_string();
     assert!(error.contains("two CAs named CN=corporate"), "{error}");
@@ -497,14 +495,14 @@ fn duplicate_ca_names_are_rejected_when_crls_are_used() {
 
 #[test]
 fn revocation_is_idempotent_and_rejects_foreign_certificates() {
-    let (world, folder) = saved_authority();
+    let (pki, folder) = saved_authority();
     let issue = |name: &str, authority: &Authority| {
         let leaf = authority.issue(&id(Class::Node, name), one_hour_validity()).unwrap();
-        leaf.write(authority, &world.dir.path().join(name)).unwrap();
-        world.dir.path().join(name).join("cert.pem")
+        leaf.write(authority, &pki.dir.path().join(name)).unwrap();
+        pki.dir.path().join(name).join("cert.pem")
     };
-    let (first, second) = (issue("a", &world.authority), issue("b", &world.authority));
-    let revoke = |cert: &std::path::Path| world.authority.add_to_crl(&folder, cert);
+    let (first, second) = (issue("a", &pki.authority), issue("b", &pki.authority));
+    let revoke = |cert: &std::path::Path| pki.authority.add_to_crl(&folder, cert);
     let counts = [&first, &first, &second].map(|cert| revoke(cert).unwrap());
     assert_eq!(counts, [1, 1, 2]);
     let foreign = issue("c", &Authority::new(DOMAIN, CLUSTER).unwrap());
@@ -512,7 +510,7 @@ fn revocation_is_idempotent_and_rejects_foreign_certificates() {
     assert!(revoke(&folder).is_err(), "a folder is no certificate");
 
     let list = std::fs::read_to_string(folder.join("crl.pem")).unwrap();
-    let files = write_credentials(&world, &world.authority, &[(&world.authority, &list)]);
+    let files = write_credentials(&pki, &pki.authority, &[(&pki.authority, &list)]);
     std::fs::copy(&first, &files.cert).unwrap();
     std::fs::copy(first.with_file_name("key.pem"), &files.key).unwrap();
     let error = TlsStore::load(files).err().unwrap();

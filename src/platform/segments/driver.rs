@@ -94,13 +94,13 @@ enum WriterAction {
 pub fn start(
     mut recovered: Recovered,
     mut settings: Settings,
-    driver: WriterMode,
+    mode: WriterMode,
 ) -> Result<Arc<SharedLogState>, SegmentOpenError> {
     settings.segment_bytes = settings.segment_bytes.max(1).next_multiple_of(BLOCK);
     let (disk, dir, owner) = (recovered.disk.clone(), recovered.dir.clone(), settings.owner);
     let segments = std::mem::take(&mut recovered.segments);
     let space = Arc::new(SpaceMonitor::new(disk.clone(), dir.clone(), settings.segment_bytes));
-    let spares = match driver {
+    let spares = match mode {
         WriterMode::Thread => {
             Spares::with_thread(space.clone()).file_context(&*disk, "start a thread for", &dir)?
         }
@@ -131,7 +131,7 @@ pub fn start(
         removing: Mutex::new(()),
     });
     let running = RunningWriter { writer, shared: WriterExitGuard(shared.clone()) };
-    match driver {
+    match mode {
         WriterMode::Thread => {
             let run = move || run_thread(running);
             let started = std::thread::Builder::new().name("segments".into()).spawn(run);
@@ -194,7 +194,7 @@ async fn run_task(mut running: RunningWriter, sync_delay: SyncDelay) {
                 let result = loop {
                     match write(writer, &items) {
                         Ok(Some(written)) => {
-                            pause(sync_delay()).await;
+                            pause_before_sync(sync_delay()).await;
                             break writer.sync(&written).map(|()| Some(written));
                         }
                         Err(failed) if failed.is_retryable() => {
@@ -220,7 +220,7 @@ async fn run_task(mut running: RunningWriter, sync_delay: SyncDelay) {
 }
 
 /// Yields between the write and the sync, so that a simulated crash can occur there.
-async fn pause(delay: Duration) {
+async fn pause_before_sync(delay: Duration) {
     if delay.is_zero() {
         tokio::task::yield_now().await;
     } else {
@@ -324,7 +324,7 @@ impl SharedLogState {
     }
 
     pub fn remove_segments_below(&self, below: u64) -> io::Result<u64> {
-        let _one = lock(&self.removing);
+        let _removing = lock(&self.removing);
         let mut removed = 0;
         loop {
             let (first, last) = {
@@ -350,7 +350,7 @@ impl SharedLogState {
     }
 
     pub fn repair(&self, number: u64, filler: u8) -> io::Result<Option<RepairedSegment>> {
-        let _one = lock(&self.removing);
+        let _removing = lock(&self.removing);
         let (first, LogOffset { segment: last, offset: end }, size, next_batch) = {
             let view = self.view();
             let size = view.segments.get(&view.end.segment).map_or(0, |last| last.size);
@@ -359,9 +359,9 @@ impl SharedLogState {
         if !(first..=last).contains(&number) {
             return Ok(None);
         }
-        let mender =
+        let repairer =
             SegmentRepairer { disk: &*self.disk, dir: &self.dir, layout: self.layout, filler };
-        if mender.is_detached(last, end, size)? {
+        if repairer.is_detached(last, end, size)? {
             // Further appends would be acknowledged and then lost, so stop the log. The next start repairs it.
             let gone = || io::Error::other("the file was deleted or replaced");
             if self.disk.exists(&self.dir.join("LOCK"))? {
@@ -375,11 +375,11 @@ impl SharedLogState {
         } else {
             SegmentPosition::Followed
         };
-        let Some((mended, state)) = mender.repair(number, tail)? else { return Ok(None) };
+        let Some((repaired, state)) = repairer.repair(number, tail)? else { return Ok(None) };
         if number < last {
             self.view().segments.insert(number, state);
         }
-        Ok(Some(mended))
+        Ok(Some(repaired))
     }
 
     async fn wait_for_state(&self, predicate: impl Fn(&State) -> bool) -> State {

@@ -63,7 +63,7 @@ pub fn recover(
 ) -> Result<Recovered, SegmentOpenError> {
     let d = disk.as_ref();
     d.create_dir_all(&dir).file_context(d, "make", &dir)?;
-    let lock = take_lock(d, &dir.join("LOCK"))?;
+    let lock = lock_directory(d, &dir.join("LOCK"))?;
     let names = d.list(&dir).file_context(d, "list", &dir)?;
     let numbers: Vec<u64> = names.iter().filter_map(|name| segment_of(name)).collect();
     if let Some(gap) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
@@ -112,7 +112,7 @@ pub fn recover(
     Ok(Recovered { disk, dir, lock, segments, last, next_batch })
 }
 
-pub fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, SegmentOpenError> {
+pub fn lock_directory(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, SegmentOpenError> {
     match disk.lock(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(SegmentOpenError::InUse { path: disk.display_path(path) })
@@ -301,7 +301,11 @@ impl<'a> Scan<'a> {
                     let end = found.next + begin.bytes as usize;
                     found.last = Some(found.next..end);
                     found.end = end;
-                    found.next = if begin.padded { pad(end).min(self.bytes.len()) } else { end };
+                    found.next = if begin.padded {
+                        round_up_to_block(end).min(self.bytes.len())
+                    } else {
+                        end
+                    };
                     found.next_batch += 1;
                 }
                 Err(bad) => {
@@ -384,7 +388,7 @@ impl<'a> Scan<'a> {
 }
 
 /// Rounds `at` up to a block boundary.
-fn pad(at: usize) -> usize {
+fn round_up_to_block(at: usize) -> usize {
     at.next_multiple_of(BLOCK as usize)
 }
 

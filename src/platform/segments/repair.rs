@@ -12,7 +12,7 @@ use super::format::{
     BATCH_OVERHEAD, BEGIN, BEGIN_SIZE, BatchBegin, END, FORMAT, HEADER_BYTES, MARK, MAX_KIND,
     Owner, RECORD_OVERHEAD, Salt, SegmentHeader, all_zero, file_name, find_begin, push_record,
 };
-use super::recover::{Segment, take_lock};
+use super::recover::{Segment, lock_directory};
 use super::writer::first_batch_offset;
 use super::{SegmentOpenError, Settings};
 use crate::disk::{self, BLOCK, Disk, OpenMode};
@@ -42,7 +42,7 @@ pub fn repair_closed_log(
     else {
         return Err(error);
     };
-    let _lock = take_lock(disk, &dir.join("LOCK"))?;
+    let _lock = lock_directory(disk, &dir.join("LOCK"))?;
     let repairer = SegmentRepairer { disk, dir, layout: Layout::of(settings), filler };
     let names = disk.list(dir).file_context(disk, "list", dir)?;
     let numbers = || names.iter().filter_map(|name| super::format::segment_of(name));

@@ -62,7 +62,7 @@ impl Spares {
                         std::thread::park_timeout(DISK_FULL_RETRY_INTERVAL);
                     }
                     _ if stop.load(Ordering::Relaxed) => break,
-                    made => match sender.send(made) {
+                    created => match sender.send(created) {
                         Ok(()) => n += 1,
                         Err(_) => break,
                     },
@@ -103,7 +103,7 @@ impl Spares {
         };
         if spare.size < size {
             let (disk, path) = (&*self.space.disk, &spare.path);
-            zero(spare.file.as_mut(), spare.size, size, &AtomicBool::new(false))
+            write_zeros(spare.file.as_mut(), spare.size, size, &AtomicBool::new(false))
                 .file_context(disk, "extend", path)
                 .inspect_err(|_| drop(disk.remove(path)))?;
             spare.size = size;
@@ -138,7 +138,9 @@ fn create_spare(
     let (disk, path) = (&*space.disk, space.dir.join(name));
     let created = disk.open(&path, OpenMode::Create).file_context(disk, "make", &path);
     let zeroed = created.and_then(|mut file| {
-        zero(file.as_mut(), 0, size, stop).file_context(disk, "allocate", &path).map(|()| file)
+        write_zeros(file.as_mut(), 0, size, stop)
+            .file_context(disk, "allocate", &path)
+            .map(|()| file)
     });
     match zeroed {
         Ok(file) => {
@@ -157,7 +159,7 @@ fn create_spare(
 }
 
 /// Zeroes a range in chunks with periodic syncs, so that a 64 MiB flush does not delay the writer's small syncs.
-fn zero(file: &mut dyn DiskFile, from: u64, to: u64, stop: &AtomicBool) -> io::Result<()> {
+fn write_zeros(file: &mut dyn DiskFile, from: u64, to: u64, stop: &AtomicBool) -> io::Result<()> {
     const CHUNK_BYTES: u64 = 1 << 20;
     let zeros = vec![0; CHUNK_BYTES.min(to - from) as usize];
     let mut at = from;

@@ -124,7 +124,7 @@ impl SegmentWriter {
         records: impl Iterator<Item = (u8, &'a [u8])>,
     ) -> Result<Option<WrittenBatch>, FileFailure> {
         if let Some((size, offsets)) = self.pending_retry.take() {
-            let written = self.put_batch(size, offsets)?;
+            let written = self.write_encoded_batch(size, offsets)?;
             self.spares.space.mark_available();
             return Ok(Some(written));
         }
@@ -140,10 +140,10 @@ impl SegmentWriter {
         let mut owner_state = BatchBuffer { bytes: Vec::new(), version: self.records.version };
         let own = BATCH_OVERHEAD + self.records.bytes.len();
         let full = !self.fits(own);
-        if let Some(restate) = &self.settings.at_segment_start
+        if let Some(write_owner_state) = &self.settings.at_segment_start
             && (full || self.active.needs_owner_state())
         {
-            restate(&mut owner_state);
+            write_owner_state(&mut owner_state);
         }
         let size = own + owner_state.bytes.len();
         if full || !self.fits(size) {
@@ -152,21 +152,21 @@ impl SegmentWriter {
                 create_segment(&mut self.spares, &self.settings, segment, self.next_batch, size)?;
         }
         let padded = self.active.file.mode() == SyncMode::Direct;
-        self.assemble(&owner_state.bytes, padded);
+        self.encode_batch(&owner_state.bytes, padded);
         self.active.sealed = false;
         let first = self.active.next + (BEGIN_SIZE + owner_state.bytes.len()) as u64;
         let segment = self.active.header.segment;
         let place = |start: &usize| LogOffset { segment, offset: first + *start as u64 };
         let offsets = self.starts.iter().map(place).collect();
-        self.put_batch(size, offsets).map(Some)
+        self.write_encoded_batch(size, offsets).map(Some)
     }
 
-    fn put_batch(
+    fn write_encoded_batch(
         &mut self,
         size: usize,
         offsets: Vec<LogOffset>,
     ) -> Result<WrittenBatch, FileFailure> {
-        let written = match self.put(size, offsets.clone()) {
+        let written = match self.write_buffer(size, offsets.clone()) {
             Err(failed) if failed.is_retryable() => {
                 self.pending_retry = Some((size, offsets));
                 return Err(failed);
@@ -196,8 +196,8 @@ impl SegmentWriter {
             return Ok(());
         }
         self.records.bytes.clear();
-        self.assemble(&[], self.active.file.mode() == SyncMode::Direct);
-        let written = self.put(BATCH_OVERHEAD, Vec::new())?;
+        self.encode_batch(&[], self.active.file.mode() == SyncMode::Direct);
+        let written = self.write_buffer(BATCH_OVERHEAD, Vec::new())?;
         self.active.sealed = true;
         self.sync(&written)
     }
@@ -218,9 +218,9 @@ impl SegmentWriter {
                 return Ok(());
             }
             self.records.bytes.clear();
-            self.assemble(&[], true);
+            self.encode_batch(&[], true);
             self.buf.truncate(BATCH_OVERHEAD); // The file already contains the zero padding.
-            let mut written = self.put(BATCH_OVERHEAD, Vec::new())?;
+            let mut written = self.write_buffer(BATCH_OVERHEAD, Vec::new())?;
             written.next = end;
             self.sync(&written)?;
         }
@@ -238,7 +238,7 @@ impl SegmentWriter {
     }
 
     /// Encodes the next batch into `buf`, with checksums for its offset in the segment.
-    fn assemble(&mut self, owner_state: &[u8], padded: bool) {
+    fn encode_batch(&mut self, owner_state: &[u8], padded: bool) {
         let bytes = BATCH_OVERHEAD + owner_state.len() + self.records.bytes.len();
         // The size is bounded by the largest record plus the owner's state.
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -261,7 +261,11 @@ impl SegmentWriter {
         }
     }
 
-    fn put(&mut self, size: usize, offsets: Vec<LogOffset>) -> Result<WrittenBatch, FileFailure> {
+    fn write_buffer(
+        &mut self,
+        size: usize,
+        offsets: Vec<LogOffset>,
+    ) -> Result<WrittenBatch, FileFailure> {
         let path = self.path();
         let at = self.active.next;
         self.active.file.write_at(&self.buf, at).file_context(&*self.disk, "write", &path)?;

@@ -14,14 +14,14 @@ const MERGE_KEY: &str = "<<";
 /// Decodes UTF-8 or UTF-16 text, with or without a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, InvalidValue> {
     let text = match bytes {
-        [0xEF, 0xBB, 0xBF, rest @ ..] => utf8(rest)?,
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest)?,
+        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
+        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         // YAML starts with an ASCII character, so the position of its zero byte gives the byte order (YAML 1.2, section
         // 5.2).
-        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
-        [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes)?,
+        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes)?,
+        [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes)?,
+        _ => decode_utf8(bytes)?,
     };
     match text.find('\0') {
         Some(at) => Err(format!("is not text: line {} has a zero byte", line_of(&text, at)).into()),
@@ -29,7 +29,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, InvalidValue> {
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, InvalidValue> {
+fn decode_utf8(bytes: &[u8]) -> Result<String, InvalidValue> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
@@ -37,7 +37,7 @@ fn utf8(bytes: &[u8]) -> Result<String, InvalidValue> {
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, InvalidValue> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, InvalidValue> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units = pairs.iter().map(|pair| unit(*pair));
     let text: Result<String, _> = char::decode_utf16(units).collect();
@@ -110,9 +110,9 @@ fn explain_parse_error(text: &str, error: &serde_yaml_ng::Error) -> String {
         let line = before + 1;
         return format!("line {line} is a Markdown fence (```): remove it");
     }
-    let false_space = |c: char| c.is_whitespace() && !c.is_ascii();
+    let is_non_ascii_space = |c: char| c.is_whitespace() && !c.is_ascii();
     let after_key =
-        |line: &str| line.split_once(':').is_some_and(|(_, to)| to.starts_with(false_space));
+        |line: &str| line.split_once(':').is_some_and(|(_, to)| to.starts_with(is_non_ascii_space));
     if let Some(before) = text.lines().take(until).position(after_key) {
         let line = before + 1;
         return format!(

@@ -76,12 +76,12 @@ pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime, InvalidVal
 
 /// Formats a duration for [`parse_duration`], truncated to milliseconds, in the largest unit that divides it exactly.
 pub fn show_duration(duration: Duration) -> String {
-    show(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX), &DURATIONS)
+    format_in_largest_unit(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX), &DURATIONS)
 }
 
 /// Formats a size for [`parse_size`], in the largest unit that divides it exactly.
 pub fn show_size(bytes: u64) -> String {
-    show(bytes, &SIZES)
+    format_in_largest_unit(bytes, &SIZES)
 }
 
 fn duration_unit(name: &str) -> Option<u64> {
@@ -131,7 +131,7 @@ fn scale_decimal(number: &str, scale: u64) -> Option<u64> {
     fraction.is_multiple_of(part).then(|| whole.checked_add(fraction / part))?
 }
 
-fn show(amount: u64, units: &[(&str, u64)]) -> String {
+fn format_in_largest_unit(amount: u64, units: &[(&str, u64)]) -> String {
     let (name, scale) = units
         .iter()
         .rev()

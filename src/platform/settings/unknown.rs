@@ -48,7 +48,7 @@ fn suggest_key(path: &str, name: &str, requested: &BTreeMap<String, bool>) -> St
         .keys()
         .filter_map(|known| known.strip_prefix(&prefix))
         .filter(|known| !known.contains(['.', '[']))
-        .map(|known| (distance(name, known), known))
+        .map(|known| (edit_distance(name, known), known))
         .filter(|(far, known)| *far <= known.len().max(3) / 3)
         .min()
         .map(|(_, known)| known.to_owned())
@@ -56,7 +56,7 @@ fn suggest_key(path: &str, name: &str, requested: &BTreeMap<String, bool>) -> St
 }
 
 /// Returns the Levenshtein distance in bytes, which suffices to rank suggestions for ASCII keys.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
         let mut diagonal = i;

@@ -41,7 +41,7 @@ impl RepeatLimiter {
         ended.map(|(_, it)| (it.suppressed, it.last_suppressed)).filter(|it| it.0 > 0).collect()
     }
 
-    fn admits(&self, statement: &'static str, values: String) -> bool {
+    fn should_log(&self, statement: &'static str, values: String) -> bool {
         let mut windows = lock(&self.0);
         let window = windows.entry(statement).or_insert_with(|| Window {
             start: Instant::now(),
@@ -74,7 +74,7 @@ impl<S: Subscriber> Layer<S> for RepeatLimiter {
             };
         });
         // An event's name has the file and line of its statement.
-        self.admits(event.metadata().name(), values)
+        self.should_log(event.metadata().name(), values)
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
     fn repeats_are_limited_counted_and_allowed_again_in_the_next_window() {
         let repeats = RepeatLimiter::default();
         let admitted = |statement, values: fn(u32) -> String| {
-            (0..300).filter(|n| repeats.admits(statement, values(*n))).count()
+            (0..300).filter(|n| repeats.should_log(statement, values(*n))).count()
         };
         assert_eq!(admitted("same", |_| "refused".into()), 5);
         assert_eq!(admitted("varied", |n| format!("pair={n}")), 100);

@@ -27,9 +27,9 @@ pub enum SignatureError {
     #[error("its certificate cannot be read: {0}")]
     Certificate(String),
     #[error("its certificate is not from a CA in {path}: {why}")]
-    Stranger { path: String, why: String },
+    Untrusted { path: String, why: String },
     #[error("it is signed by {0}, which is not a node")]
-    NoNode(String),
+    NotANode(String),
     #[error("the signature does not match this checkpoint")]
     Signature,
 }
@@ -79,10 +79,10 @@ pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, SignatureError> {
     let then = UnixTime::since_unix_epoch(Duration::from_millis(signed.checkpoint.at.0));
     let usage = KeyUsage::client_auth();
     cert.verify_for_usage(algorithms().all, &anchors, rest, then, usage, None, None)
-        .map_err(|error| SignatureError::Stranger { path, why: error.to_string() })?;
+        .map_err(|error| SignatureError::Untrusted { path, why: error.to_string() })?;
     let id = spiffe_of(leaf).map_err(|error| unread(error.text))?;
     if id.class != Class::Node {
-        return Err(SignatureError::NoNode(id.to_string()));
+        return Err(SignatureError::NotANode(id.to_string()));
     }
     let signature = STANDARD.decode(&signed.signature).map_err(|_| SignatureError::Signature)?;
     let scheme = SignatureScheme::from(signed.scheme);
@@ -117,9 +117,9 @@ mod tests {
 
     #[test]
     fn signature_verifies_with_the_ca_and_covers_every_field() {
-        let (world, others) = (TestPki::new(), TestPki::new());
-        let signed = world.store(Class::Node, "n1").sign(checkpoint()).unwrap();
-        let ca = world.dir.path().join("n1").join("ca.pem");
+        let (pki, others) = (TestPki::new(), TestPki::new());
+        let signed = pki.store(Class::Node, "n1").sign(checkpoint()).unwrap();
+        let ca = pki.dir.path().join("n1").join("ca.pem");
         assert_eq!(signer(&signed, &ca).unwrap().id, "n1");
 
         let changes: [fn(&mut Checkpoint); 5] = [
@@ -136,20 +136,20 @@ mod tests {
         }
         others.store(Class::Node, "n1");
         let untrusted = signer(&signed, &others.dir.path().join("n1").join("ca.pem"));
-        assert!(matches!(untrusted, Err(SignatureError::Stranger { .. })), "{untrusted:?}");
+        assert!(matches!(untrusted, Err(SignatureError::Untrusted { .. })), "{untrusted:?}");
         let late = Checkpoint { at: WallTime(checkpoint().at.0 + 7_200_000), ..checkpoint() };
-        let late = world.store(Class::Node, "n1").sign(late).unwrap();
+        let late = pki.store(Class::Node, "n1").sign(late).unwrap();
         assert!(
-            matches!(signer(&late, &ca), Err(SignatureError::Stranger { .. })),
+            matches!(signer(&late, &ca), Err(SignatureError::Untrusted { .. })),
             "the certificate had expired"
         );
     }
 
     #[test]
     fn checkpoint_signed_by_a_worker_is_rejected() {
-        let world = TestPki::new();
-        let signed = world.store(Class::Worker, "w1").sign(checkpoint()).unwrap();
-        let found = signer(&signed, &world.dir.path().join("w1").join("ca.pem"));
-        assert!(matches!(found, Err(SignatureError::NoNode(_))), "{found:?}");
+        let pki = TestPki::new();
+        let signed = pki.store(Class::Worker, "w1").sign(checkpoint()).unwrap();
+        let found = signer(&signed, &pki.dir.path().join("w1").join("ca.pem"));
+        assert!(matches!(found, Err(SignatureError::NotANode(_))), "{found:?}");
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct PeerCertificates(Mutex<BTreeMap<String, Presented>>);
 impl PeerCertificates {
     /// Records a peer's certificate after a successful handshake, as client or server.
     pub fn record(&self, id: String, leaf: &CertificateDer<'_>) {
-        let Some(certificate) = certificate(leaf) else { return };
+        let Some(certificate) = describe_certificate(leaf) else { return };
         let at = SystemClock.wall();
         let mut known = lock(&self.0);
         if known.len() >= PEERS_MAX
@@ -64,9 +64,9 @@ impl TlsStore {
         Credentials {
             process: material.id.to_string(),
             wall: SystemClock.wall(),
-            presents: material.leaf().and_then(certificate).unwrap_or_else(unreadable),
-            trusts: material.trusted.iter().filter_map(authority).collect(),
-            revocations: material.crls.iter().filter_map(revocations).collect(),
+            presents: material.leaf().and_then(describe_certificate).unwrap_or_else(unreadable),
+            trusts: material.trusted.iter().filter_map(describe_authority).collect(),
+            revocations: material.crls.iter().filter_map(describe_revocations).collect(),
             not_taken: lock(&self.attempt).error.clone(),
             peers: self.peers.list(),
             expiries: self.expiries(),
@@ -79,14 +79,14 @@ impl TlsStore {
         let of = |kind: &str, der: &CertificateDer<'_>| {
             let (_, parsed) = X509Certificate::from_der(der).ok()?;
             let validity = parsed.validity();
-            Some(Expiry::new(kind, wall(validity.not_before), wall(validity.not_after)))
+            Some(Expiry::new(kind, wall_time(validity.not_before), wall_time(validity.not_after)))
         };
         let intermediates = material.own.cert.iter().skip(1).filter(|der| is_ca(der));
         let authorities =
             material.trusted.iter().chain(intermediates).filter_map(|der| of("ca", der));
         // A CA's newest list replaces its older ones.
         let mut lists: BTreeMap<String, Expiry> = BTreeMap::new();
-        for list in material.crls.iter().filter_map(revocations) {
+        for list in material.crls.iter().filter_map(describe_revocations) {
             let Some(until) = list.next else { continue };
             if lists.get(&list.authority).is_none_or(|known| known.until < until) {
                 lists.insert(list.authority, Expiry::new("crl", list.issued, until));
@@ -115,16 +115,16 @@ fn is_ca(der: &CertificateDer<'_>) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
-fn certificate(leaf: &CertificateDer<'_>) -> Option<CertificateSeen> {
+fn describe_certificate(leaf: &CertificateDer<'_>) -> Option<CertificateSeen> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     Some(CertificateSeen {
         serial: hex(parsed.raw_serial()),
         authority: issuer_key_id(parsed.extensions()),
-        until: wall(parsed.validity().not_after),
+        until: wall_time(parsed.validity().not_after),
     })
 }
 
-fn authority(root: &CertificateDer<'static>) -> Option<TrustedAuthority> {
+fn describe_authority(root: &CertificateDer<'static>) -> Option<TrustedAuthority> {
     let (_, parsed) = X509Certificate::from_der(root).ok()?;
     let key = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::SubjectKeyIdentifier(id) => Some(short_key_id(id.0)),
@@ -134,16 +134,16 @@ fn authority(root: &CertificateDer<'static>) -> Option<TrustedAuthority> {
     Some(TrustedAuthority {
         authority: key.unwrap_or_else(|| UNKNOWN_ID.to_owned()),
         name: name.unwrap_or_default().to_owned(),
-        until: wall(parsed.validity().not_after),
+        until: wall_time(parsed.validity().not_after),
     })
 }
 
-fn revocations(list: &CertificateRevocationListDer<'static>) -> Option<RevocationList> {
+fn describe_revocations(list: &CertificateRevocationListDer<'static>) -> Option<RevocationList> {
     let (_, parsed) = CertificateRevocationList::from_der(list.as_ref()).ok()?;
     Some(RevocationList {
         authority: issuer_key_id(parsed.extensions()),
-        issued: wall(parsed.last_update()),
-        next: parsed.next_update().map(wall),
+        issued: wall_time(parsed.last_update()),
+        next: parsed.next_update().map(wall_time),
         revoked: parsed.iter_revoked_certificates().count() as u64,
     })
 }
@@ -167,7 +167,7 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(super) fn wall(at: ASN1Time) -> WallTime {
+pub(super) fn wall_time(at: ASN1Time) -> WallTime {
     WallTime(u64::try_from(at.timestamp()).unwrap_or(0).saturating_mul(1000))
 }
 

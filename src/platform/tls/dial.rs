@@ -90,7 +90,7 @@ impl ClientTls {
                 let (stream, verified_with) = self.handshake(endpoint, addr, stream).await?;
                 // If the credentials were reloaded during the handshake, reconnect to verify the server against the new
                 // ones.
-                if self.store.is_current(&verified_with) {
+                if self.store.is_current_material(&verified_with) {
                     return Ok(stream);
                 }
             }
@@ -139,7 +139,7 @@ impl ClientTls {
         };
         if let Some(rustls::Error::InvalidCertificate(_)) = find_rustls(&error) {
             let (reason, detail) = (Reason::of(&error), error_chain(&error));
-            self.store.refusals.note(reason, addr, &detail);
+            self.store.refusals.record(reason, addr, &detail);
             return Err(DialError::Untrusted { endpoint: named(), reason, detail });
         }
         let detail = refused_by_peer(&error).unwrap_or_else(|| error_chain(&error));
@@ -159,7 +159,7 @@ pub(crate) struct Accepted {
 /// Closes a connection without losing the TLS alert. A TLS 1.3 client may send a request before the server has verified
 /// its certificate. Closing with unread data would reset the connection, and the client would see the reset instead of
 /// the alert.
-async fn linger(mut stream: TcpStream) {
+async fn close_after_alert(mut stream: TcpStream) {
     let drain = async {
         stream.shutdown().await?;
         let mut sink = [0; 4096];
@@ -190,7 +190,7 @@ impl ServerTls {
         if let Ok(true) = timeout_at(deadline, closed_without_data(&stream)).await {
             return None;
         }
-        let reject = |detail: String| refusals.note(Reason::Other, addr, &detail);
+        let reject = |detail: String| refusals.record(Reason::Other, addr, &detail);
         let built = self.config().map_err(|error| reject(error_chain(&error))).ok()?;
         let acceptor = TlsAcceptor::from(Arc::clone(&built.config));
         stream.set_nodelay(true).map_err(|error| reject(error.to_string())).ok()?;
@@ -198,13 +198,13 @@ impl ServerTls {
         let stream = match timeout_at(deadline, handshake).await {
             Ok(Ok(stream)) => stream,
             Ok(Err((error, stream))) => {
-                refusals.note(Reason::of(&error), addr, &error_chain(&error));
-                linger(stream).await;
+                refusals.record(Reason::of(&error), addr, &error_chain(&error));
+                close_after_alert(stream).await;
                 return None;
             }
             Err(_) => {
                 let detail = format!("no handshake within {} ms", within.as_millis());
-                refusals.note(Reason::Timeout, addr, &detail);
+                refusals.record(Reason::Timeout, addr, &detail);
                 return None;
             }
         };
@@ -212,7 +212,7 @@ impl ServerTls {
         let parse = |leaf| Some((leaf, spiffe_of(leaf).ok()?, not_after_unix_s(leaf).ok()?));
         let Some((leaf, id, not_after_unix_s)) = chain.first().and_then(parse) else {
             // Should be unreachable: the verifier has already parsed this leaf.
-            refusals.note(Reason::NoCertificate, addr, "no identity after the handshake");
+            refusals.record(Reason::NoCertificate, addr, "no identity after the handshake");
             return None;
         };
         self.store.peers.record(id.to_string(), leaf);
@@ -223,21 +223,21 @@ impl ServerTls {
     /// Counts the rejection of an authenticated peer that has reached its connection limit.
     pub(crate) fn record_connection_limit(&self, peer: &Peer, max: usize) {
         let detail = format!("{} has reached the limit of {max} connections per identity", peer.id);
-        self.store.refusals.note(Reason::TooMany, peer.addr, &detail);
+        self.store.refusals.record(Reason::TooMany, peer.addr, &detail);
     }
 
     /// Returns whether the peer was verified with credentials that have since been reloaded.
     pub(crate) fn predates_reload(&self, accepted: &Accepted) -> bool {
-        !self.store.is_current(&accepted.verified_with)
+        !self.store.is_current_material(&accepted.verified_with)
     }
 
     /// Verifies a connected peer against the current credentials and time. A failure is counted as a rejection.
     pub(crate) fn is_still_trusted(&self, peer: &Peer, chain: &[CertificateDer<'_>]) -> bool {
         let material = self.store.current.load();
         let refusals = &self.store.refusals;
-        let checked = material.recheck(chain, &self.expect, refusals);
+        let checked = material.verify_connected_client(chain, &self.expect, refusals);
         checked
-            .map_err(|error| refusals.note(Reason::of(&error), peer.addr, &error_chain(&error)))
+            .map_err(|error| refusals.record(Reason::of(&error), peer.addr, &error_chain(&error)))
             .is_ok()
     }
 }

@@ -2,7 +2,7 @@
 //! that names the file.
 
 use cryptorun_core::types::time::WallTime;
-use rustls::CertificateError as Wrong;
+use rustls::CertificateError as CertError;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::objects::{oid_registry, oid2sn};
 use x509_parser::oid_registry::Oid;
@@ -11,11 +11,11 @@ use x509_parser::public_key::PublicKey;
 
 use crate::identity::SpiffeId;
 
-use super::credentials::wall;
+use super::credentials::wall_time;
 use super::{TlsFiles, spiffe_of};
 
 /// Lists the key types that ring supports for signing and verification.
-const SUPPORTED: &str = "P-256, P-384, Ed25519 and RSA of 2048 to 4096 bits are supported";
+const SUPPORTED_KEYS: &str = "P-256, P-384, Ed25519 and RSA of 2048 to 4096 bits are supported";
 
 /// Explains why this process's certificate chain (leaf first) failed verification.
 pub fn explain_certificate_error(
@@ -31,31 +31,38 @@ pub fn explain_certificate_error(
         .map(|(_, cert)| cert)
         .collect();
     let (ca, class) = (files.ca.display(), id.class);
-    let rustls::Error::InvalidCertificate(wrong) = error else { return error.to_string() };
-    match wrong {
-        Wrong::Expired | Wrong::ExpiredContext { .. } => {
-            let ended =
-                |cert: &&X509Certificate<'_>| seconds(cert.validity().not_after) < now.as_secs();
+    let rustls::Error::InvalidCertificate(cause) = error else { return error.to_string() };
+    match cause {
+        CertError::Expired | CertError::ExpiredContext { .. } => {
+            let ended = |cert: &&X509Certificate<'_>| {
+                unix_seconds(cert.validity().not_after) < now.as_secs()
+            };
             let Some(cert) = parsed.iter().find(ended) else { return error.to_string() };
             let until = cert.validity().not_after;
-            let days = (now.as_secs() - seconds(until)) / 86_400;
-            format!("{}expired at {}, {days} days ago: renew it", issuer_prefix(cert), wall(until))
+            let days = (now.as_secs() - unix_seconds(until)) / 86_400;
+            format!(
+                "{}expired at {}, {days} days ago: renew it",
+                issuer_prefix(cert),
+                wall_time(until)
+            )
         }
-        Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => {
-            let early =
-                |cert: &&X509Certificate<'_>| seconds(cert.validity().not_before) > now.as_secs();
+        CertError::NotValidYet | CertError::NotValidYetContext { .. } => {
+            let early = |cert: &&X509Certificate<'_>| {
+                unix_seconds(cert.validity().not_before) > now.as_secs()
+            };
             let Some(cert) = parsed.iter().find(early) else { return error.to_string() };
-            let (from, clock) = (wall(cert.validity().not_before), WallTime(now.as_secs() * 1000));
+            let (from, clock) =
+                (wall_time(cert.validity().not_before), WallTime(now.as_secs() * 1000));
             format!(
                 "{}is not valid before {from}; this machine's clock says {clock}",
                 issuer_prefix(cert)
             )
         }
-        Wrong::Revoked => {
+        CertError::Revoked => {
             let list = files.crl.as_ref().unwrap_or(&files.ca).display();
             format!("or its issuer is revoked by a list in {list}: have a new one issued")
         }
-        Wrong::InvalidPurpose | Wrong::InvalidPurposeContext { .. } => {
+        CertError::InvalidPurpose | CertError::InvalidPurposeContext { .. } => {
             let usage = parsed.first().and_then(|leaf| leaf.extended_key_usage().ok().flatten());
             match usage.is_some_and(|usage| usage.value.client_auth) {
                 true => format!(
@@ -68,18 +75,21 @@ pub fn explain_certificate_error(
                 ),
             }
         }
-        Wrong::UnknownIssuer | Wrong::BadSignature => {
+        CertError::UnknownIssuer | CertError::BadSignature => {
             let issuer = parsed.last().map(|cert| cert.issuer().to_string()).unwrap_or_default();
             format!(
                 "cannot be verified against {ca}: its issuer, {issuer}, is neither there with that name \
                  and key nor in its own file"
             )
         }
-        Wrong::UnsupportedSignatureAlgorithmContext { .. }
-        | Wrong::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+        CertError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             let by: Vec<String> =
                 parsed.iter().map(|cert| oid_name(&cert.signature_algorithm.algorithm)).collect();
-            format!("is signed in a way that is not supported ({}): {SUPPORTED}", by.join(", "))
+            format!(
+                "is signed in a way that is not supported ({}): {SUPPORTED_KEYS}",
+                by.join(", ")
+            )
         }
         other => format!("cannot be verified against {ca}: {other}"),
     }
@@ -92,8 +102,8 @@ pub fn explain_key_error(error: &rustls::Error, chain: &[CertificateDer<'_>]) ->
         .filter_map(|cert| X509Certificate::from_der(cert).ok())
         .find(|(_, cert)| !cert.is_ca());
     match leaf.and_then(|(_, leaf)| unsupported_key_type(&leaf)) {
-        Some(kind) => format!("it is of {kind}: {SUPPORTED}"),
-        None => format!("{error}: {SUPPORTED}"),
+        Some(kind) => format!("it is of {kind}: {SUPPORTED_KEYS}"),
+        None => format!("{error}: {SUPPORTED_KEYS}"),
     }
 }
 
@@ -133,6 +143,6 @@ fn oid_name(oid: &Oid<'_>) -> String {
     oid2sn(oid, oid_registry()).map_or_else(|_| oid.to_id_string(), str::to_owned)
 }
 
-fn seconds(at: ASN1Time) -> u64 {
+fn unix_seconds(at: ASN1Time) -> u64 {
     u64::try_from(at.timestamp()).unwrap_or(0)
 }

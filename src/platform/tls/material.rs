@@ -89,8 +89,8 @@ impl Material {
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let [cert, ca] = [PemBlocks::read(&files.cert)?, PemBlocks::read(&files.ca)?];
-        for (held, path) in [(&cert, &files.cert), (&ca, &files.ca)] {
-            require_non_empty(&held.certificates, path, "certificate")?;
+        for (blocks, path) in [(&cert, &files.cert), (&ca, &files.ca)] {
+            require_non_empty(&blocks.certificates, path, "certificate")?;
         }
         let mut crls = match &files.crl {
             Some(path) => read_crls(path, &ca.certificates)?,
@@ -165,7 +165,7 @@ impl Material {
     }
 
     /// Returns `self` if it has the same identity as `current` and may therefore replace it.
-    pub fn replacing(self, current: &Material) -> Result<Self, TlsError> {
+    pub fn ensure_same_identity(self, current: &Material) -> Result<Self, TlsError> {
         if self.id == current.id {
             return Ok(self);
         }
@@ -177,7 +177,7 @@ impl Material {
     }
 
     /// Verifies a connected client's chain against this material at the current time.
-    pub fn recheck(
+    pub fn verify_connected_client(
         &self,
         chain: &[CertificateDer<'_>],
         expect: &Expect,
@@ -281,8 +281,8 @@ fn duplicate_ca_name(trusted: &[CertificateDer<'_>]) -> Option<String> {
     None
 }
 
-fn require_non_empty<T>(held: &[T], path: &Path, what: &'static str) -> Result<(), PemError> {
-    match held {
+fn require_non_empty<T>(blocks: &[T], path: &Path, what: &'static str) -> Result<(), PemError> {
+    match blocks {
         [] => Err(PemError::Empty { path: path.to_owned(), what }),
         _ => Ok(()),
     }
@@ -293,12 +293,12 @@ fn read_crls(
     path: &Path,
     authorities: &[CertificateDer<'_>],
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    let held = PemBlocks::read(path)?;
-    if let Some(other) = held.certificates.iter().find(|cert| !authorities.contains(cert)) {
+    let blocks = PemBlocks::read(path)?;
+    if let Some(other) = blocks.certificates.iter().find(|cert| !authorities.contains(cert)) {
         return Err(TlsError::NoList { path: path.to_owned(), name: explain::name_of(other) });
     }
-    require_non_empty(&held.crls, path, "revocation list")?;
-    Ok(held.crls)
+    require_non_empty(&blocks.crls, path, "revocation list")?;
+    Ok(blocks.crls)
 }
 
 fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, TlsError> {
@@ -308,12 +308,12 @@ fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, TlsError> {
     if mode & 0o077 != 0 {
         return Err(TlsError::KeyMode { path: path.to_owned(), mode });
     }
-    let held = PemBlocks::read(path)?;
-    if held.keys.is_empty() && held.has_encrypted_key {
+    let blocks = PemBlocks::read(path)?;
+    if blocks.keys.is_empty() && blocks.has_encrypted_key {
         return Err(TlsError::KeyEncrypted { path: path.to_owned() });
     }
-    require_non_empty(&held.keys, path, "private key")?;
-    Ok(held.keys)
+    require_non_empty(&blocks.keys, path, "private key")?;
+    Ok(blocks.keys)
 }
 
 /// Finds the matching private key and leaf certificate, in whatever order their files list them.

@@ -172,7 +172,7 @@ impl Refusals {
     }
 
     /// Counts a rejection, and logs it with `detail` unless rate limited.
-    pub fn note(&self, reason: Reason, peer: SocketAddr, detail: &str) {
+    pub fn record(&self, reason: Reason, peer: SocketAddr, detail: &str) {
         self.counts[reason as usize].fetch_add(1, Ordering::Relaxed);
         let mut log = lock(&self.log);
         let state = &mut log[reason as usize];

@@ -44,12 +44,12 @@ pub fn without_revoked(
             list.iter_revoked_certificates().any(|one| one.raw_serial() == cert.raw_serial())
         })
     };
-    let stays = |cert: &CertificateDer<'_>| match X509Certificate::from_der(cert) {
+    let is_kept = |cert: &CertificateDer<'_>| match X509Certificate::from_der(cert) {
         Ok((_, cert)) if is_revoked(&cert) => {
             warn!(authority = %cert.subject(), "ignoring a revoked CA");
             false
         }
         _ => true,
     };
-    trusted.into_iter().filter(stays).collect()
+    trusted.into_iter().filter(is_kept).collect()
 }

@@ -210,13 +210,13 @@ fn revoking_an_intermediate_invalidates_its_certificates() {
 
 #[tokio::test]
 async fn server_revoked_in_a_second_crl_is_rejected() {
-    let world = TestPki::new();
-    let server = world.leaf(&id(Class::Node, "n1"));
-    let store = world.store_with_leaf("n1", &server);
+    let pki = TestPki::new();
+    let server = pki.leaf(&id(Class::Node, "n1"));
+    let store = pki.store_with_leaf("n1", &server);
     let listener = listen_for_nodes(&store, Default::default()).await;
-    let folder = world.write("n2", &world.leaf(&id(Class::Node, "n2")));
-    let list = |serials: &[Vec<u8>]| world.authority.revoke(serials, one_hour_validity()).unwrap();
-    std::fs::write(folder.join("crl.pem"), list(&[]) + &list(&[server.generate_serial])).unwrap();
+    let folder = pki.write("n2", &pki.leaf(&id(Class::Node, "n2")));
+    let list = |serials: &[Vec<u8>]| pki.authority.revoke(serials, one_hour_validity()).unwrap();
+    std::fs::write(folder.join("crl.pem"), list(&[]) + &list(&[server.serial])).unwrap();
     let client = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
     let client = client.client(Expect::nodes(CLUSTER), Protocol::Framed);
     let dialed = client.dial(&listener.addr().to_string(), Duration::from_secs(20)).await;

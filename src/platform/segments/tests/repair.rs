@@ -112,7 +112,9 @@ fn open_log_is_repaired_without_closing() {
             }
             let is_damaged = log.verify(segment).is_err();
             match log.repair(segment, FILLER) {
-                Ok(mended) => assert_eq!(mended.is_some(), is_damaged, "{segment} {corruption:?}"),
+                Ok(repaired) => {
+                    assert_eq!(repaired.is_some(), is_damaged, "{segment} {corruption:?}")
+                }
                 Err(_) => {
                     assert!(segment == end.segment && corrupted.contains(&(end.offset - 1)));
                     return assert!(log.append_durable(1, b"lost").await.is_err());
