@@ -58,6 +58,7 @@ const HOT_GRACE: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Time between saves of the ledger. After a crash, the newest event log segments restore the unsaved part.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+/// A source without a trade for this long is reported as quiet.
 const QUIET_AFTER: Millis = Millis::mins(5);
 
 /// Access to the trade ids that a tier's store holds.
@@ -113,7 +114,7 @@ pub struct CoverageTracker {
 #[derive(Default)]
 struct DueIds {
     due: BTreeMap<Source, IdRange>,
-    /// The ids known at an earlier moment, which become due after the grace period.
+    /// The ids that were known at the given time. They replace `due` once the grace period has passed.
     next: Option<(BootTime, BTreeMap<Source, IdRange>)>,
 }
 

@@ -12,7 +12,6 @@
 //!
 //! Quotes are not events in the log; [`quotes`] serves them.
 
-mod venue_ranking;
 mod catch_up;
 mod id_deltas;
 mod lag;
@@ -28,13 +27,14 @@ pub mod scope;
 pub mod stand_in;
 #[cfg(test)]
 mod tests;
+mod venue_ranking;
 
-pub use venue_ranking::UNCERTAIN_US;
 pub use quotes::{HotChanges, SourcedQuote};
 pub use recent::ReceivedTrade;
 pub use reconcile::{
     CompareProgress, Comparison, ComparisonRun, ConflictPolicy, EVERY as COMPARE_EVERY,
 };
+pub use venue_ranking::UNCERTAIN_US;
 
 use crate::ingest::decimal::render;
 use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedReport, Via};
@@ -94,8 +94,9 @@ pub struct HotTier {
     /// Supplies the trades that have been evicted from memory.
     log: Option<EventLog>,
     ledger: Arc<Ledger>,
-    /// The first segment of the log when the ledger last learned of deletions.
+    /// The event log's oldest segment when deleted trades were last reported to the ledger.
     first_segment: AtomicU64,
+    /// Feeds opened on behalf of another region whose hot scope is held here.
     stand_in: Mutex<stand_in::StandInFeeds>,
     /// By venue, the number of trades that the coverage repair has marked as lost.
     lost: Mutex<BTreeMap<VenueId, u64>>,
@@ -134,7 +135,7 @@ pub struct StreamView {
     pub source: Source,
     /// The highest trade id received.
     pub last: Option<u64>,
-    /// The time that the venue's connection has reached.
+    /// The venue time up to which the feed has delivered this source's trades.
     pub watermark_us: u64,
     /// Ids below `last` that have not been received.
     pub missing: Vec<IdRange>,

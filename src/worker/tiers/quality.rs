@@ -20,8 +20,8 @@ use crate::storage::fenced_log::proofs::SourceProof;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
-/// A time further ahead of the cluster's time is ignored: proofs never move back, so one wrong timestamp would hide
-/// every later outage.
+/// A venue timestamp more than this ahead of the cluster's time is ignored: proofs never move back, so one wrong
+/// timestamp would hide every later outage.
 const FUTURE_TOLERANCE: Millis = Millis::secs(10);
 
 /// This region's knowledge of one source's trade ids, independent of any tier.
@@ -35,11 +35,12 @@ pub struct IdEvidence {
 }
 
 impl IdEvidence {
-    /// Extends a proof as far as the `held` ids continue it. `newest` is the last held trade, if its time is known.
+    /// Extends a proof of completeness over the ids in `held` that follow its last id without a gap. `newest` is the last
+    /// trade in `held`, if its time is known.
     ///
-    /// The time of a proof without an id may be just the start of recording or a watermark, which proves nothing about
-    /// earlier trades. The first id with a known time replaces that time, even with an earlier one. If all held trades
-    /// precede the first known live trade, the time is capped at the newest held trade.
+    /// While a proof has no `last_id`, its time may be just the start of recording or a watermark, which proves nothing
+    /// about earlier trades. The time of the first proven trade therefore replaces it, even if that is earlier. If all
+    /// trades in `held` precede the first known live trade, the proof's time is capped at that of `newest`.
     pub fn extend(
         &self,
         proof: SourceProof,

@@ -88,7 +88,7 @@ pub(crate) fn assemble(
     })
 }
 
-/// Returns a check that keeps a resident scope's tables out of a bucket in another region.
+/// Returns a check that gives a reason if the scope's residency forbids the region of the configured S3 bucket.
 fn bucket_veto(context: &TierContext<'_>) -> impl Fn() -> Option<String> + Send + Sync + use<> {
     let (session, id) = (Arc::clone(context.session), context.id.clone());
     let bucket = context.settings.bucket_region.clone();

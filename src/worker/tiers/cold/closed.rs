@@ -121,7 +121,7 @@ impl ClosedCandles {
         }))
     }
 
-    /// Returns whether to archive warm symbols that this worker's cold scope does not list.
+    /// Returns whether to archive the candles of symbols that the warm scope has but the cold scope does not list.
     ///
     /// Each record is read only once, so a skipped symbol would be missing permanently. Symbols are skipped only if
     /// archiving them could violate the warm scope's residency.
@@ -169,7 +169,11 @@ pub(crate) fn unarchived_batches(
     Ok((batches, is_all))
 }
 
-fn read_batches(store: &CandleStore, after: u64, upto: u64) -> Result<Vec<CandleBatch>, StoreError> {
+fn read_batches(
+    store: &CandleStore,
+    after: u64,
+    upto: u64,
+) -> Result<Vec<CandleBatch>, StoreError> {
     let records = store.records(after, upto, READ_BYTES_MAX)?;
     let batches = records.iter().map(|record| CandleBatch::decode(record));
     batches.collect::<Result<_, _>>().map_err(|error| store.decode_error(error))

@@ -41,7 +41,7 @@ pub struct CompactedFile {
 /// Compacts the tables in turn while this worker holds the lease.
 pub struct Compactor {
     copier: Arc<Copier>,
-    /// Index of the current table in `PARQUET_TABLES`.
+    /// Index in `PARQUET_TABLES` of the table that is being compacted.
     table: usize,
     running: Option<RunningCompaction>,
 }
@@ -63,7 +63,10 @@ impl Compactor {
 
     /// Returns the finished compaction's table and files, and starts on the next table. Returns no files while a
     /// compaction is running.
-    pub async fn take_finished(&mut self, now: WallTime) -> Result<(&'static str, Vec<CompactedFile>), StoreError> {
+    pub async fn take_finished(
+        &mut self,
+        now: WallTime,
+    ) -> Result<(&'static str, Vec<CompactedFile>), StoreError> {
         let (table, mut merged) = (PARQUET_TABLES[self.table], Vec::new());
         if let Some(running) = &mut self.running {
             match running.done.try_recv() {
@@ -117,7 +120,8 @@ fn select_inputs(files: &[TableFile], now: WallTime, bytes_left: u64) -> Option<
         (partition_date(now), now.0.saturating_sub(QUIET_PERIOD.as_millis() as u64));
     files.chunk_by(|a, b| a.file.date == b.file.date).find_map(|day| {
         let small = || day.iter().filter(|stored| stored.file.bytes < OUTPUT_BYTES_MAX / 2);
-        let is_finished = day.iter().all(|stored| stored.file.date < today && stored.since.0 <= quiet);
+        let is_finished =
+            day.iter().all(|stored| stored.file.date < today && stored.since.0 <= quiet);
         let some = |files: Vec<&TableFile>, from: usize| {
             let mut bytes = 0;
             let fits = |stored: &&TableFile| {
@@ -128,7 +132,8 @@ fn select_inputs(files: &[TableFile], now: WallTime, bytes_left: u64) -> Option<
             let fit: Vec<DataFile> = fit.map(|stored| stored.file.clone()).collect();
             (files.len() >= from && fit.len() > 1).then_some(fit)
         };
-        let of = |merged: bool| small().filter(|stored| stored.merged == merged).collect::<Vec<_>>();
+        let of =
+            |merged: bool| small().filter(|stored| stored.merged == merged).collect::<Vec<_>>();
         let many =
             some(of(false), COMPACTION_THRESHOLD).or_else(|| some(of(true), COMPACTION_THRESHOLD));
         many.or_else(|| some(small().collect(), 2).filter(|_| is_finished))
@@ -187,8 +192,13 @@ mod tests {
     fn a_busy_day_ends_in_few_large_files_that_are_left_alone() {
         let (mut files, _, _) = simulate_days(2, 500_000); // 240 MB a day.
         files.retain(|stored| stored.file.date == "2026-01-10");
-        assert!(files.len() < 9 && files.iter().all(|stored| stored.file.bytes <= OUTPUT_BYTES_MAX));
-        assert_eq!(select_inputs(&files, WallTime(NOON + 90 * 24 * 60 * MINUTE), OUTPUT_BYTES_MAX), None);
+        assert!(
+            files.len() < 9 && files.iter().all(|stored| stored.file.bytes <= OUTPUT_BYTES_MAX)
+        );
+        assert_eq!(
+            select_inputs(&files, WallTime(NOON + 90 * 24 * 60 * MINUTE), OUTPUT_BYTES_MAX),
+            None
+        );
     }
 
     #[test]
@@ -196,6 +206,9 @@ mod tests {
         let late = NOON + 24 * 60 * MINUTE;
         let files = [file("2026-01-10", NOON, 9_000, true), file("2026-01-10", late, 90, false)];
         assert_eq!(select_inputs(&files, WallTime(late + 59 * MINUTE), OUTPUT_BYTES_MAX), None);
-        assert_eq!(select_inputs(&files, WallTime(late + 61 * MINUTE), OUTPUT_BYTES_MAX).unwrap().len(), 2);
+        assert_eq!(
+            select_inputs(&files, WallTime(late + 61 * MINUTE), OUTPUT_BYTES_MAX).unwrap().len(),
+            2
+        );
     }
 }

@@ -119,6 +119,7 @@ impl ReceivedParts {
     }
 }
 
+/// Fetches a cold scope's table files from other regions, and serves this region's files to them.
 pub struct Copier {
     pub scope: ScopeId,
     pub folder: Arc<Folder>,
@@ -302,7 +303,7 @@ impl Copier {
         written.map_or_else(|error| with_fetch_error(missing, &error.to_string()), |()| Vec::new())
     }
 
-    /// Receives the next file in the stream, of which the first `has` bytes are already staged. A file that arrives in
+    /// Receives the next file in the stream, of which the first `has` bytes are already on disk. A file that arrives in
     /// a single part is returned for the caller to write.
     async fn receive_file(
         &self,

@@ -67,6 +67,7 @@ pub struct ImportBatch {
     pub groups: Vec<Group>,
     /// The import's id and metadata. `None` until the cluster version supports tracking imports.
     pub note: Option<ImportNote>,
+    /// Whether to count the rows without storing them.
     pub is_dry: bool,
     pub skips_conflicts: bool,
     /// By source, the time from which the live feed supplies the trades.
@@ -87,6 +88,7 @@ pub struct ImportQueue {
     waiting: Mutex<VecDeque<(ImportJob, ImportResultSender)>>,
     /// Wakes the writer when there is import work to do.
     pub work_available: Arc<Notify>,
+    /// The import id, user and revert flag of the latest audit entries.
     audited: Mutex<VecDeque<(String, String, bool)>>,
 }
 

@@ -77,7 +77,9 @@ pub struct ScanOptions {
 pub struct Inventory {
     /// The number of versions published to readers.
     pub versions: u64,
+    /// The head hash of the table's log after the last published version.
     pub head: Hash,
+    /// The time of the last published version.
     pub at: WallTime,
     pub files: u64,
     pub rows: u64,
@@ -255,9 +257,10 @@ impl TableReplica {
             };
             (now.verified_chain, now.breaks_at) = match verify_contents {
                 true => (Some((0, Hash::ZERO)), None),
-                false => {
-                    (saved.verified_chain.filter(|(next, _)| *next >= retention.first), saved.breaks_at)
-                }
+                false => (
+                    saved.verified_chain.filter(|(next, _)| *next >= retention.first),
+                    saved.breaks_at,
+                ),
             };
             if is_first {
                 self.verify_chain(&table, retention, &mut now).await?;

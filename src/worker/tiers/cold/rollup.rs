@@ -6,6 +6,8 @@
 //! A longer candle is written once its interval has ended for its pair: its last minute or a later one has closed, or
 //! the pair is proven up to its end. It is written again if one of its minutes changes.
 //!
+//! Times without a unit in their name are minutes since the Unix epoch.
+//!
 //! Invariants:
 //! 1. A longer candle is in the same record as the minutes that triggered it, so a rollback removes both or neither.
 //! 2. Its revision grows with each new or changed minute, so the previous longer candle need not be read.
@@ -30,7 +32,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 const MINUTE_US: u64 = 60_000_000;
-/// All times in this module are in minutes since the Unix epoch.
 const MINUTES_PER_DAY: u64 = 24 * 60;
 
 /// For each pair, the minutes for which the table is missing no candle.
@@ -119,8 +120,8 @@ impl Rollup {
             let Some(last) = before.max(minutes.last().copied()) else { continue };
             let settled_to = progress.settled_to(&pair);
             let over = settled_to.max(last + 1);
-            // Intervals that ended earlier are already written. Of the rest, only those containing the last minute have
-            // trades.
+            // Longer candles that ended before the table's last minute are already written. Of the later ones, only
+            // those that contain that minute have trades.
             let open = before.map(|last| (last, last + 1));
             let changed = minutes.iter().map(|minute| (*minute, 0));
             let candles = changed.chain(open).flat_map(|(minute, behind)| {
@@ -132,18 +133,24 @@ impl Rollup {
             let due: BTreeSet<(Interval, u64)> = candles.collect();
             let ends = due.iter().map(|(interval, first)| first + interval.minutes() - 1).max();
             let (last, is_contiguous) = (ends.unwrap_or(0).max(last), progress.is_contiguous);
-            if let Some(more) = newly_complete_range(before, &minutes, last, is_contiguous, settled_to) {
+            if let Some(more) =
+                newly_complete_range(before, &minutes, last, is_contiguous, settled_to)
+            {
                 complete_so_far.insert_range(more);
                 gained.entry(pair.clone()).or_default().insert_range(more);
             }
             let near_import =
                 |minute: &u64| imported.get(&pair).is_some_and(|it| it.contains(*minute));
-            // If imports adjoin the first live minute, earlier gaps are shown by each minute's `complete` flag instead.
+            // If imported trades adjoin the first live minute, the range of complete minutes need not reach before it:
+            // each earlier minute's own `complete` flag shows its gaps.
             let import_boundary = complete_so_far.first().filter(near_import);
             for (interval, first) in due {
                 let end = first + interval.minutes();
-                let live_from = import_boundary.filter(|import_boundary| (first..end).contains(import_boundary)).unwrap_or(first);
-                let is_complete = complete_so_far.contains_all(IdRange { first: live_from, last: end - 1 });
+                let live_from = import_boundary
+                    .filter(|import_boundary| (first..end).contains(import_boundary))
+                    .unwrap_or(first);
+                let is_complete =
+                    complete_so_far.contains_all(IdRange { first: live_from, last: end - 1 });
                 let work = days.entry(first / MINUTES_PER_DAY).or_default();
                 work.read_range(first..end);
                 work.due.entry(pair.clone()).or_default().insert((interval, first), is_complete);
@@ -212,8 +219,10 @@ impl DayRollup {
     fn sum(self, files: Vec<InputFile>) -> Result<RollupOutput, WriterError> {
         let Self { mut new, due, read_range } = self;
         new.sort_by(cmp_by_key);
-        let (mut new, mut sums) =
-            (new.into_iter().peekable(), IntervalAggregator { due, ..IntervalAggregator::default() });
+        let (mut new, mut sums) = (
+            new.into_iter().peekable(),
+            IntervalAggregator { due, ..IntervalAggregator::default() },
+        );
         candles::scan(files, |stored| {
             if read_range.contains(&(stored.open_us / MINUTE_US)) {
                 while let Some(earlier) = new.next_if(|new| cmp_by_key(new, &stored).is_lt()) {

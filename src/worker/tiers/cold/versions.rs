@@ -142,7 +142,8 @@ impl TierTables for VersionTable {
     type Observer = ids::TradeTotals;
 
     const SCHEMA: &'static str = concat!(create_tables!(""), create_regions!());
-    const CREATE_STAGED: &'static str = concat!(create_tables!("staged_"), create_files!("staged_"));
+    const CREATE_STAGED: &'static str =
+        concat!(create_tables!("staged_"), create_files!("staged_"));
     const DROP_STAGED: &'static str = "DROP TABLE IF EXISTS staged_version;
         DROP TABLE IF EXISTS staged_ids; DROP TABLE IF EXISTS staged_file;
         DROP TABLE IF EXISTS staged_settings;";
@@ -291,7 +292,7 @@ fn add_ids(
     (name, source): (&str, &str),
     more: impl Iterator<Item = IdRange>,
 ) -> rusqlite::Result<()> {
-    // `seq` 0 holds the union of all settled records, so released ids are subtracted from it.
+    // `seq` 0 holds the ids of all records that can no longer be rolled back, so removed ids are subtracted from it.
     let released = source.strip_prefix(RELEASED_PREFIX).filter(|_| seq == 0);
     let source = released.unwrap_or(source);
     let get = format!("SELECT ids FROM {prefix}ids WHERE seq = ?1 AND name = ?2 AND source = ?3");

@@ -26,10 +26,10 @@ use crate::scope::tier::{
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent, trades_of};
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::closed::ClosedCandles;
+use crate::tiers::cold::compaction::Compactor;
 use crate::tiers::cold::copier::{Copier, CopyError};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
-use crate::tiers::cold::compaction::Compactor;
 use crate::tiers::cold::quotes::NewQuotes;
 use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
@@ -133,7 +133,7 @@ struct WriterState {
     covers: IdsBySource,
     /// The ids that imports own.
     imported: IdsBySource,
-    /// Live trades that wait until the imported rows with their ids are removed.
+    /// Live trades that have the same id as an imported row. Each is written after that row is removed.
     displacing: BTreeMap<(String, u64), TableTrade>,
     removal: Option<Removal>,
     /// Whether an import batch has arrived since the last version of live trades.
@@ -341,8 +341,8 @@ impl TableWriter {
         });
         let (last, settings, stated, ownership) = declared.await?;
         if let Some(ownership) = ownership {
-            // An earlier import loses ownership of ids that are released, or that this version adds within its time
-            // range.
+            // An earlier import no longer owns the ids that this version removes, or the time-based ids that this
+            // version adds again.
             let mut changed = ids.clone();
             for (source, released) in &notes.released {
                 let released = released.iter().map(|it| IdRange { first: it.first, last: it.last });
@@ -358,7 +358,8 @@ impl TableWriter {
             }
             None => (0, now, Hash::ZERO),
         };
-        let retention = if table == TRADES_CSV { csv_copies::CSV_RETENTION } else { self.retention_period };
+        let retention =
+            if table == TRADES_CSV { csv_copies::CSV_RETENTION } else { self.retention_period };
         let retention_s = retention.as_secs().max(1);
         let created = settings.map_or(at, |settings| settings.created);
         let stated = stated.map(|entry| entry.bytes).unwrap_or_default();

@@ -82,8 +82,8 @@ impl SourceFacts {
             .is_some_and(|first| trade.id < series::offset(first.id) && trade.at_us >= first.at_us)
     }
 
-    /// Returns the facts implied by a stored trade of a later series, in case a crash lost the venue's facts. The id
-    /// after `last` stays a hole until another region or the venue resolves it.
+    /// Returns the facts that follow if `trade` starts a new id series, in case a crash lost the venue's own facts. The
+    /// id after `last`, the highest id received before, stays a hole until another region or the venue resolves it.
     pub fn implied_by(&self, last: Option<u64>, trade: &Trade) -> Vec<Fact> {
         let known = self.series.map(|first| first.id).max(last).map(series::offset);
         let is_later_series = Some(series::offset(trade.id)) > known;

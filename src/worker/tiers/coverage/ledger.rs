@@ -329,8 +329,8 @@ impl Ledger {
         }
     }
 
-    /// Advances the grace period for earlier ids, which become due only through this call. Returns, by source, the
-    /// range from the first id due in the log to the highest id that any region has received.
+    /// Returns, by source, the range from the first id that the event log should have to the highest id that any region
+    /// has received. Only this call extends the range to another region's earlier ids, after [`BACKFILL_GRACE`].
     pub fn advance(&self, now: BootTime) -> BTreeMap<Source, IdRange> {
         let mut state = lock(&self.0);
         let mut known = BTreeMap::new();
@@ -532,7 +532,7 @@ impl SourceRecord {
         self.due_from.or(self.received.first())
     }
 
-    /// Makes `lowest` the first due id once it has been known for the grace period; returns the first due id.
+    /// Returns the first id that the event log should have. That becomes `lowest` after [`BACKFILL_GRACE`].
     fn advance_start(&mut self, lowest: u64, now: BootTime) -> u64 {
         let aged = self.due_next.take_if(|(since, _)| now - *since >= BACKFILL_GRACE);
         self.due_from = self.first_due().into_iter().chain(aged.map(|(_, id)| id)).min();

@@ -20,7 +20,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// New ids are announced in batches of about two venue socket reads, because each announcement wakes two processes.
+/// Time between announcements of new trade ids. They are batched because each announcement wakes two processes.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(90);
 /// Minimum sleep before a due push. In a busy market, new trades wake the link earlier.
 const MIN_PUSH_WAIT: Duration = Duration::from_millis(60);
@@ -112,7 +112,9 @@ async fn send_updates(
             }
             due.extend(peer.take_due(&recent, now));
             due.retain(|trade| may_share(&trade.source));
-            out.extend(due.chunks(TRADES_PER_MESSAGE_MAX).map(|some| LinkMessage::Trades(some.to_vec())));
+            out.extend(
+                due.chunks(TRADES_PER_MESSAGE_MAX).map(|some| LinkMessage::Trades(some.to_vec())),
+            );
             let complete = peer.take_new_watermarks(&recent).into_iter();
             let complete = complete.filter(|(source, _)| may_share(source));
             out.extend(complete.map(|(source, at_us)| LinkMessage::Complete { source, at_us }));

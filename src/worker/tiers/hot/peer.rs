@@ -106,7 +106,7 @@ impl PeerProgress {
         self.push_after.is_zero() && !self.sources.is_empty()
     }
 
-    /// Returns the watermarks that have advanced, once all trades were sent. A peer without a feed has none of its own.
+    /// Returns the advanced watermarks to send to a peer without its own feed. Returns none while pushes are pending.
     pub fn take_new_watermarks(&mut self, recent: &RecentTrades) -> Vec<(Source, u64)> {
         if !self.has_no_feed() || !self.pending_pushes.is_empty() {
             return Vec::new();

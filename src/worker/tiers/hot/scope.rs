@@ -67,7 +67,7 @@ impl TierTables for NoRows {
     }
 }
 
-/// The writer of a hot scope. It records the watermark of this region's feeds while they are the ones served.
+/// The writer of a hot scope. While this worker holds the scope, it records the watermark of the local feeds.
 pub struct ServedFeed(pub Vec<watch::Receiver<Arc<FeedReport>>>);
 
 impl ServedFeed {

@@ -49,7 +49,7 @@ impl HotTier {
         });
         let map = &self.config.symbol_map;
         for of_symbol in all.chunk_by(|(_, a), (_, b)| map.configured(a) == map.configured(b)) {
-            // A single source was requested by name, which says nothing about the preferred venue.
+            // Remember a winner only among several venues: a client may have requested one venue by name.
             if let [(_, first), _, ..] = of_symbol {
                 preferred.insert(map.configured(first).clone(), first.venue);
             }

@@ -1,4 +1,4 @@
-//! The unproven time ranges of one source in one replica, each with the reason (a [`UnprovenReason`]).
+//! The unproven time ranges of one source in one replica, each with the reason (an [`UnprovenReason`]).
 
 use super::IdEvidence;
 use crate::ingest::ids::IdSet;
@@ -108,7 +108,7 @@ impl Timeline {
         self
     }
 
-    /// Adds minutes whose candles are not served.
+    /// Marks minutes as unproven because their candles are damaged or quarantined, and therefore not served.
     #[must_use]
     pub fn with_withheld(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
         let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + MINUTE_US);
@@ -180,7 +180,7 @@ impl Timeline {
         self.unproven_reason(times, is_linked).max(own)
     }
 
-    /// Returns whether this timeline has a reason for a live minute being incomplete.
+    /// Returns whether the minute at `open_us` is in the live period and overlaps a range that is known to be unproven.
     pub fn explains(&self, open_us: u64) -> bool {
         open_us >= self.live_from_us
             && self.live_unproven_reason(&(open_us..open_us + MINUTE_US)).is_some()

@@ -26,6 +26,7 @@ const STATS_BUCKET: Duration = Duration::from_secs(30);
 /// Counts of cache lookups and hits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheStats {
+    /// All lookups, including misses.
     pub all: u64,
     pub hits: u64,
 }
@@ -117,7 +118,7 @@ impl CandleCache {
         lock(&self.0).token
     }
 
-    /// Returns the cached candles of up to `count` sources, beginning with the `turn`th.
+    /// Returns the cached candles of up to `count` sources, beginning at index `turn` and wrapping around.
     pub fn sample(&self, turn: usize, count: usize) -> Vec<Vec<Candle>> {
         let cached = lock(&self.0);
         let all = cached.series.values().cycle().skip(turn % cached.series.len().max(1));

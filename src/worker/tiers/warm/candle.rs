@@ -187,7 +187,7 @@ impl Aggregator {
             if series.seen.is_empty() {
                 series.floor_us =
                     candles.iter().map(|(candle, _)| candle.open_us).min().unwrap_or(0);
-            } // Otherwise an evicted candle is being reloaded, and the floor stays.
+            } // Otherwise an evicted candle is being reloaded, and `floor_us` must not change.
             for (candle, ids) in candles {
                 series.seen.insert_all(&ids);
                 let published = candle.state != CandleState::Open;
@@ -445,7 +445,10 @@ impl Candle {
     /// Checks that the candle's prices, volumes and ids are consistent.
     pub fn check_structure(&self) -> Result<(), SeedError> {
         if self.volume < 0 || self.quote_volume < 0 {
-            return Err(SeedError::Malformed { name: describe_candle(self), what: "a negative volume" });
+            return Err(SeedError::Malformed {
+                name: describe_candle(self),
+                what: "a negative volume",
+            });
         }
         self.checked_ids(self.interval_us).map(drop)
     }

@@ -28,7 +28,7 @@ pub struct Extent {
     pub first_us: u64,
     /// The start of the first candle if it is complete; otherwise its end, because recording began within it.
     pub live_from_us: u64,
-    /// Before this time, every hole is visible as a gap in the trade ids.
+    /// Before this time, any missing trade shows as a gap between the stored trade ids.
     pub linked_to_us: u64,
     /// The end of the last closed candle.
     pub closed_to_us: u64,

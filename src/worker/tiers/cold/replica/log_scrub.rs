@@ -37,8 +37,11 @@ impl TableReplica {
     pub(super) async fn keep_scrubbing_logs(&self) {
         let parts = [StoredPart::TableLog, StoredPart::Checkpoint];
         let is_local = self.copier.folder.is_local();
-        let interval =
-            if is_local { LOCAL_SCRUB_INTERVAL.min(self.scan_interval) } else { self.scan_interval };
+        let interval = if is_local {
+            LOCAL_SCRUB_INTERVAL.min(self.scan_interval)
+        } else {
+            self.scan_interval
+        };
         loop {
             tokio::time::sleep(interval).await;
             let is_damaged = parts.iter().any(|part| self.sink.findings().damage(*part).is_some());
@@ -122,7 +125,11 @@ impl TableReplica {
     }
 
     /// Returns the range of versions below `published` whose log entries must exist.
-    async fn retained_versions(&self, table: &str, published: u64) -> Result<Range<u64>, ReplicaError> {
+    async fn retained_versions(
+        &self,
+        table: &str,
+        published: u64,
+    ) -> Result<Range<u64>, ReplicaError> {
         let first = self.copier.query_table(table, |store, table| match store.last(table)? {
             Some(last) => Ok(store.retained_range(&last, last.version.at)?.first),
             None => Ok(0),
@@ -175,7 +182,12 @@ impl TableReplica {
             Ok(is_wanted || folder.checkpoint(table, number)?.is_some())
         };
         if retained.contains(&number) && self.copier.in_table(table, exists).await? {
-            self.ensure_checkpoint(table, number, checkpoints::latest_version(published) == Some(number)).await?;
+            self.ensure_checkpoint(
+                table,
+                number,
+                checkpoints::latest_version(published) == Some(number),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -221,7 +233,7 @@ impl TableReplica {
         {
             (seen.versions, seen.ahead, seen.at) = (published, 0, WallTime::default());
         }
-        // A stray entry may have blocked the publication of a version.
+        // A log entry that belonged to no version may have blocked the publication of a real one.
         if has_strays {
             self.damage.rescan();
         }

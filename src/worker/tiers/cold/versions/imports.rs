@@ -1,7 +1,7 @@
 //! Tracks which rows belong to which import, and which candles must be rebuilt.
 //!
 //! This state is stored as id sets in the `ids` table, under names that no history table can have. It is therefore
-//! rolled back, settled and copied together with the versions that changed it.
+//! rolled back, compacted and copied together with the versions that changed it.
 
 use super::{RELEASED_PREFIX, VersionEntry, VersionStore, add_ids, ids::ranges};
 use crate::ingest::ids::IdSet;
@@ -32,7 +32,8 @@ impl Ownership {
     /// Returns the ids that one import owns, or that all imports own if `import` is `None`.
     pub fn of(&self, import: Option<&str>) -> IdsBySource {
         let mut all = IdsBySource::new();
-        for (_, source, ids) in self.entries().filter(|(id, ..)| import.is_none_or(|it| it == *id)) {
+        for (_, source, ids) in self.entries().filter(|(id, ..)| import.is_none_or(|it| it == *id))
+        {
             all.entry(source.to_owned()).or_default().insert_all(ids);
         }
         all
@@ -89,7 +90,7 @@ impl VersionStore {
         self.ids(OWNED_IDS).map(Ownership)
     }
 
-    /// Returns the minutes that are stale, plus those that the `latest` versions rebuilt.
+    /// Returns the minutes whose candles needed a rebuild before the `latest` versions were written.
     pub fn stale_before(&self, latest: &[VersionEntry]) -> Result<IdsBySource, StoreError> {
         let mut stale = self.ids(STALE_MINUTES)?;
         for (source, rebuilt) in latest.iter().flat_map(|it| &it.version.notes.rebuilt) {

@@ -15,7 +15,7 @@ use cryptorun_core::types::token::Token;
 const DAYS_PER_STEP: usize = 7;
 
 impl TableWriter {
-    /// Makes the next record announce the first retained day.
+    /// Makes the next record state the retention cutoff, which is the start of the first day that is kept.
     pub(super) fn advance_expiry(&mut self) {
         if let Some((first_day, prover)) = self.first_retained_day().zip(self.prover.as_mut()) {
             prover.expire_before(first_day);
@@ -50,8 +50,11 @@ impl TableWriter {
             }
             let through = partition_date(WallTime(last_us / 1000));
             tracing::info!(scope = %self.copier.scope, table, through, "removing days past the retention");
-            let notes =
-                VersionNotes { released: to_id_spans(released), corrects: true, ..Default::default() };
+            let notes = VersionNotes {
+                released: to_id_spans(released),
+                corrects: true,
+                ..Default::default()
+            };
             return self.build_replacement(table, token, notes, files, Vec::new()).await.map(Some);
         }
         Ok(None)

@@ -14,7 +14,7 @@ use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::time::WallTime;
 
 impl TableWriter {
-    /// Extends `stale`, the minutes of the `changed` trades, with the minutes of stored trades that have adjacent ids.
+    /// Adds to `stale`, the minutes whose candles must be rebuilt, those of stored trades with ids next to `changed`.
     pub(super) async fn add_neighbours(
         &self,
         changed: &IdsBySource,

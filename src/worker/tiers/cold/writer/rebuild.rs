@@ -35,10 +35,10 @@ const MINUTE_US: u64 = 60_000_000;
 /// Identifies a longer candle by interval, source and open time.
 type IntervalKey = (Interval, String, u64);
 
-/// The stale minutes of one day, or of part of a day, with the files needed to rebuild them.
+/// The minutes of one day, or of part of a day, whose candles must be rebuilt, with the files needed for that.
 struct StaleDay {
     stale: IdsBySource,
-    /// Stale minutes of the same day that are left to later parts.
+    /// Minutes of the same day whose rebuild is left to a later step.
     postponed: IdsBySource,
     times: Range<u64>,
     trades: Vec<DataFile>,
@@ -108,13 +108,15 @@ impl TableWriter {
         if rebuilt.values().all(IdSet::is_empty) {
             return Ok((built, ImportJobResult::default()));
         }
-        for (table, TableChange { files, replaced }) in [CANDLES, INTERVALS].into_iter().zip(changes) {
+        for (table, TableChange { files, replaced }) in
+            [CANDLES, INTERVALS].into_iter().zip(changes)
+        {
             if !files.is_empty() || !replaced.is_empty() {
                 let notes = VersionNotes { corrects: !replaced.is_empty(), ..Default::default() };
                 built.push(self.build_replacement(table, token, notes, replaced, files).await?);
             }
         }
-        // Record this in the `trades` table, to keep it ordered with the versions that marked the minutes stale.
+        // List the rebuilt minutes in a version of `trades`, to order it with the versions that marked them stale.
         let notes = VersionNotes { rebuilt: to_id_spans(rebuilt), ..VersionNotes::default() };
         built.push(self.build_replacement(TRADES, token, notes, Vec::new(), Vec::new()).await?);
         Ok((built, ImportJobResult { rows: Vec::new(), has_more }))

@@ -21,7 +21,7 @@ use std::time::Instant;
 
 /// A removal in progress.
 pub(super) struct Removal {
-    /// The import being reverted, or `None` if live trades displace the rows.
+    /// The import being reverted, or `None` if the rows are removed because live trades have the same ids.
     import: Option<String>,
     ids: IdsBySource,
     /// Files already known to contain none of the rows to remove.
@@ -101,8 +101,10 @@ impl TableWriter {
         candidates
             .retain(|file| selection.may_be_in_file(file) && !removal.checked.contains(&file.hash));
         let ids = removal.ids.clone();
-        let run = self.run_blocking(move |folder| RemovalStep::from_files(folder, candidates, &ids));
-        let RemovalStep { replaced, files, rows, ids, mut stale, checked, has_more } = run.await??;
+        let run =
+            self.run_blocking(move |folder| RemovalStep::from_files(folder, candidates, &ids));
+        let RemovalStep { replaced, files, rows, ids, mut stale, checked, has_more } =
+            run.await??;
         removal.checked.extend(checked.into_iter().chain(files.iter().map(|file| file.hash)));
         if note.is_none() && !rows.is_empty() {
             tracing::warn!(scope = %self.copier.scope, ?rows, "live trades replace imported rows with the same ids");

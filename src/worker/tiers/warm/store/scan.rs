@@ -17,7 +17,7 @@ const NEIGHBOURS: usize = 2;
 const COLUMNS: [&str; 9] =
     ["venue", "symbol", "open_us", "revision", "state", "seq", "row", "sum", "quarantined"];
 
-/// By open time, the number of intact rows and the sum of their checksums.
+/// For each candle open time, the number of intact rows of all sources and the sum of their checksums.
 pub type MinuteDigests = BTreeMap<u64, (u32, i64)>;
 
 /// The digests and faults of one time bucket at one position.

@@ -17,7 +17,7 @@ const CACHED_SOURCES_MAX: usize = 8;
 const SAMPLED_PER_SOURCE: usize = 3;
 /// Two venues disagree when their price ranges in one minute are further apart than this.
 const ANOMALY_BASIS_POINTS: f64 = 50.0;
-/// With fewer trades, a minute's range says little about the market.
+/// Minutes with fewer trades are not compared between venues, because their price range is not representative.
 const ANOMALY_TRADES_MIN: u64 = 10;
 
 /// Candles that differed from their trades. They are rechecked while those trades are in memory.
@@ -36,7 +36,8 @@ impl CandleValidator {
         };
         let (mut newest, again, cache) = self.candles.query(read).await?;
         newest.retain(|candle| candle.state != CandleState::Open);
-        let sample = newest.iter().cycle().skip(validation_count * RECOMPUTED_MAX % newest.len().max(1));
+        let sample =
+            newest.iter().cycle().skip(validation_count * RECOMPUTED_MAX % newest.len().max(1));
         let sample = sample.take(RECOMPUTED_MAX.min(newest.len())).chain(&again);
         self.results.set(Check::Recompute, self.recompute(sample));
         self.results.set(Check::Cache, cache);
