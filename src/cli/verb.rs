@@ -13,10 +13,8 @@ pub enum Verb {
     /// Show the holder of each scope, the age of each copy, and what to do next
     #[group(skip)]
     Status {
-        /// The filters.
         #[command(flatten)]
         args: replication::status::Status,
-        /// The client's settings.
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -84,13 +82,11 @@ impl Verb {
     }
 }
 
-/// A family of verbs and the settings they share.
+/// A group of subcommands, such as `cluster`, with their shared connection and output options.
 #[derive(Clone, Debug, Args)]
 pub struct CommandGroup<V: Subcommand> {
-    /// The client's settings.
     #[command(flatten)]
     pub client: ClientArgs,
-    /// Which.
     #[command(subcommand)]
     pub verb: V,
 }

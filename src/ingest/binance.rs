@@ -54,6 +54,7 @@ struct Refusal {
     msg: String,
 }
 
+/// An aggregate trade with Binance's field names: symbol `s`, id `a`, price `p` and quantity `q`.
 #[derive(Deserialize)]
 struct TradeData<'a> {
     #[serde(default)]
@@ -67,6 +68,7 @@ struct TradeData<'a> {
     m: bool,
 }
 
+/// A book update with Binance's field names: symbol `s`, bids `b` and asks `a`.
 #[derive(Deserialize)]
 struct DepthData<'a> {
     #[serde(rename = "E")]

@@ -1,4 +1,4 @@
-//! Trades for tests.
+//! Builders of sample trades, symbols and instruments for tests.
 
 use crate::model::{Instrument, PairStatus, Side, Source, Symbol, Trade, VenueId};
 

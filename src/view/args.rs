@@ -113,12 +113,12 @@ pub fn shell_quote(word: &str) -> String {
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Text for people.
+    /// Human-readable text and tables.
     #[default]
     Table,
-    /// JSON, with the shapes of the HTTP API.
+    /// JSON, with the same fields as the HTTP API.
     Json,
-    /// YAML, with the same shapes.
+    /// YAML, with the same fields as the JSON.
     Yaml,
     /// CSV, with one line for each row of the JSON.
     Csv,
@@ -131,7 +131,7 @@ pub struct ScopeArgs {
     pub group: String,
 }
 
-/// [`ScopeArgs`] as typed.
+/// The `--tier` and `--group` options before they are combined into [`ScopeArgs`].
 #[derive(Clone, Debug, Args)]
 struct RawScopeArgs {
     /// Tier (hot, warm, cold or app) or scope, such as warm/global
@@ -197,7 +197,7 @@ impl FromStr for TierOrScope {
     }
 }
 
-/// Filters scopes.
+/// Options that limit the output to the scopes of one tier or group.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ScopeFilter {
     /// Only this tier, or this scope, such as warm/global

@@ -41,7 +41,9 @@ struct Observations {
 pub struct SloStatus {
     pub objective: Objective,
     pub tier: &'static str,
+    /// The name of the measured quantity.
     pub what: &'static str,
+    /// The current value in milliseconds, if the objective is a duration.
     pub now_ms: Option<u64>,
     /// The current value in parts per million, if the objective is a ratio.
     pub now_ppm: Option<u64>,

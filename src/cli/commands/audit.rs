@@ -20,7 +20,6 @@ use clap::Subcommand;
 use cryptorun_view::args::{ClientArgs, Format};
 use cryptorun_view::audit::AuditGap;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// List entries, oldest first

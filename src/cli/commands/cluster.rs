@@ -18,7 +18,6 @@ mod upgrade;
 use crate::{CommandResult, Context, Host};
 use clap::Subcommand;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Initialize a new cluster

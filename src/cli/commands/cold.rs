@@ -24,7 +24,6 @@ use std::time::Duration;
 /// Request timeout, equal to the longest time that a worker takes to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// List each region's tables; exits 1 if files are missing or histories differ
@@ -48,7 +47,7 @@ pub enum Verb {
     Rollback(rollback::Rollback),
 }
 
-/// A region filter.
+/// The `--region` option, which limits a command to one region.
 #[derive(Clone, Debug, Args)]
 pub struct RegionArgs {
     /// Only this region
@@ -56,7 +55,7 @@ pub struct RegionArgs {
     region: Option<RegionName>,
 }
 
-/// A table filter.
+/// Options that select history tables by region and scope group.
 #[derive(Clone, Debug, Args)]
 pub struct TableArgs {
     #[command(flatten)]

@@ -9,7 +9,6 @@ use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::or_none;
 use serde::Serialize;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// List every copy of resident data; exits 1 if one is outside its region

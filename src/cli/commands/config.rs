@@ -17,7 +17,6 @@ use cryptorun_core::wire::{RuleAsked, RuleRequest};
 use cryptorun_view::failure::settings_failure;
 use std::path::Path;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Check settings files, each by itself and against each other

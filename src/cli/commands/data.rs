@@ -8,7 +8,6 @@ use crate::{CommandResult, Context};
 use clap::{Args, Subcommand};
 use cryptorun_core::types::region::RegionName;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Show which trades each region and tier holds; exits 1 on a hole or unknown coverage
@@ -19,7 +18,7 @@ pub enum Verb {
     Conflicts(RegionArgs),
 }
 
-/// A region filter.
+/// The `--region` option, which limits a command to one region.
 #[derive(Clone, Debug, Args)]
 pub struct RegionArgs {
     /// Only this region

@@ -10,7 +10,6 @@ mod tail;
 use crate::{CommandResult, Context};
 use clap::Subcommand;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Print a symbol's latest trades and how each reached the region

@@ -14,7 +14,6 @@ use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use std::process::ExitCode;
 
-/// The options of `lease`.
 #[derive(Clone, Debug, Args)]
 pub struct LeaseArgs {
     #[command(flatten)]

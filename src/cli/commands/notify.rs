@@ -5,7 +5,6 @@ use crate::{CommandResult, Context, Exit};
 use clap::{Args, Subcommand};
 use cryptorun_core::wire::{DriverTried, NotifyStatus, NotifyTestRequest};
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// List the drivers, undelivered notifications and recent deliveries

@@ -11,7 +11,6 @@ use cryptorun_view::render::text::{format_time, list};
 use cryptorun_view::terminal::TerminalInfo;
 use std::time::{Duration, Instant};
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Show what merging the forks would change

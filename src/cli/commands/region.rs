@@ -11,7 +11,6 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::DrainStatus;
 use std::time::Duration;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Request or approve the failover of all scopes of a lost region

@@ -24,7 +24,6 @@ mod watch;
 use crate::{CommandResult, Context, Failure, Host};
 use clap::Subcommand;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Show the holder of each scope, the age of each copy, and what to do next

@@ -6,7 +6,6 @@ use cryptorun_core::model::record::Review;
 use cryptorun_core::wire::ReasonRequest;
 use cryptorun_view::render::text::format_time;
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// List reviews of diverged writes, newest first

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Timeout for a response, and for each further chunk of it.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Which copy to read.
+/// Options that select which region's copy to read.
 #[derive(Clone, Debug, Args)]
 pub struct CopyArgs {
     /// Read this region's copy [default: the holder's, or another if the holder does not respond]
@@ -27,7 +27,7 @@ pub struct CopyArgs {
     worker: Option<String>,
 }
 
-/// Which sources to read.
+/// Options that select the venues and symbols to read.
 #[derive(Clone, Debug, Args)]
 pub struct SourceArgs {
     /// Symbols, such as BTC/USD,ETH/USD [default: all]

@@ -11,7 +11,6 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::SessionStatus;
 use cryptorun_view::workers::{STATUS_HINT, resolve_region, resolve_scope};
 
-/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Read candles, with the copy's position, staleness and authority

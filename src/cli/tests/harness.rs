@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tower::ServiceExt;
 
-/// The program around the verbs, with a process beside them, as `main` has it.
+/// Stands in for the top-level parser of `main`: the client commands and one server command.
 #[derive(Debug, Parser)]
 #[command(name = "cryptorun")]
 pub struct Program {
@@ -40,7 +40,7 @@ pub struct Program {
 pub enum ProgramCommand {
     /// Run a node
     Node {
-        /// Like the client's, and not it
+        /// A server option with the same name as the client option `--output`
         #[arg(long, short)]
         output: Option<String>,
     },

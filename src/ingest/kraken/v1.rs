@@ -20,6 +20,7 @@ pub struct V1BookFrame {
     pub checksum: Option<u32>,
 }
 
+/// A snapshot, or an update with Kraken's field names: asks `a`, bids `b` and checksum `c`.
 #[derive(Deserialize)]
 struct BookPayload {
     #[serde(rename = "as")]

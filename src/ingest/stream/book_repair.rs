@@ -64,7 +64,7 @@ enum State {
 enum Snapshot {
     #[default]
     NotNeeded,
-    /// To be fetched by REST.
+    /// A snapshot must be fetched by REST.
     Due {
         at: BootTime,
     },

@@ -237,6 +237,7 @@ impl Stream {
         }
     }
 
+    /// Emits evidence that no trade before `to_us` is newer than the last one seen.
     fn confirm_up_to(&mut self, to_us: u64, out: &mut Actions) {
         if to_us > self.confirmed_to_us {
             self.confirmed_to_us = to_us;

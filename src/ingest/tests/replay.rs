@@ -158,7 +158,7 @@ fn every_v1_checksum_of_the_hard_pairs_agrees() {
 fn checksums_match_krakens_documented_examples() {
     let text = samples::read("kraken-docs/checksum-vectors.json");
 
-    /// price, volume, time
+    /// A book level as price, volume and time.
     type Row = (String, String, String);
     #[derive(Deserialize)]
     struct Vector<'a> {

@@ -27,6 +27,7 @@ pub struct Recover {
 #[derive(Clone, Debug, Serialize)]
 struct EndpointStatus {
     endpoint: String,
+    /// The node's own status; `None` if it did not respond.
     standing: Option<NodeStatus>,
     cause: Option<String>,
 }

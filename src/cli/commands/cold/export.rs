@@ -24,7 +24,7 @@ pub struct Export {
     /// Start: a time, a date, or a span such as 7d [default: the beginning]
     #[arg(long, value_name = "TIME", value_parser = past_time)]
     since: Option<WallTime>,
-    /// End, exclusive
+    /// End of the time range, exclusive
     #[arg(long, value_name = "TIME", value_parser = past_time)]
     until: Option<WallTime>,
     /// Export the tables as they were at this time

@@ -23,7 +23,7 @@ pub struct Tail {
     /// Symbol, such as BTC/USD
     #[arg(long, value_parser = Symbol::from_str)]
     symbol: Symbol,
-    /// Venue
+    /// Venue whose trades to print
     #[arg(long)]
     venue: Option<String>,
     /// Region to read from [default: the first that responds]

@@ -21,7 +21,7 @@ pub struct Simulate {
     /// Region that would lose the scope
     #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
     from: RegionName,
-    /// Region that would receive it
+    /// Region that would become the holder
     #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
     to: RegionName,
     /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z

@@ -48,6 +48,7 @@ pub struct FileReport {
     pub file: String,
     #[serde(skip)]
     pub source: Option<ValidatedInput>,
+    /// The format that was detected in the file.
     pub understood: Option<DetectedFormat>,
     pub rows: u64,
     /// The first row, as it would be stored.
@@ -66,6 +67,7 @@ pub struct FileReport {
 pub struct ImportProblem {
     /// Line number; `None` if the error concerns the whole file.
     pub line: Option<u64>,
+    /// The error message.
     pub why: String,
     pub hint: Option<String>,
 }
