@@ -15,6 +15,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use cryptorun_archive::import::batch::Group;
 use cryptorun_core::controller::directive::Directive;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::listener::{ListenerLimits, PlainListener};

@@ -69,9 +69,12 @@ impl WorkerState {
         at: Option<WallTime>,
     ) -> Result<(CandleReader, Option<TableSnapshot>), QueryError> {
         let history = self.history(scopes, at).await?;
-        let warm = scopes.warm.as_ref().and_then(|it| it.candles().ok());
-        let warm =
-            warm.map(|candles| (candles.clone(), self.followed_sources(scopes).cloned().collect()));
+        let warm = match &scopes.warm {
+            Some(ScopeHandle { rows: ScopeData::Candles(candles), .. }) => {
+                Some((candles.clone(), self.followed_sources(scopes).cloned().collect()))
+            }
+            _ => None,
+        };
         let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
         let now = at.unwrap_or(self.session.reader_time());
         let reader =

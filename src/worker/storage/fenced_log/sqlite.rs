@@ -416,7 +416,7 @@ impl<T: TierTables> Store for SqliteStore<T> {
             None => drop_staged::<T>(tx),
         })?;
         if let Some(staged_at) = staged_at {
-            if std::mem::install(&mut self.is_withheld) {
+            if std::mem::take(&mut self.is_withheld) {
                 self.findings.repaired(StoredPart::Store, "copied from another region");
             }
             self.position = staged_at;
