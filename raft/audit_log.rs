@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex};
 
 const KIND: u8 = 1;
 const VERSION: u16 = 1;
-/// The offset of one in this many entries is indexed. A read starts at an indexed entry and skips forward.
+/// Number of entries between indexed offsets. A read starts at an indexed entry and skips forward.
 const INDEX_STRIDE: u64 = 64;
 /// Audit entries are rare and about 200 bytes each, so a segment holds about 20 000.
 const SEGMENT_BYTES: u64 = 4 << 20;

@@ -37,7 +37,7 @@ const KIND: u8 = 1;
 /// Maximum number of entries in one append request.
 pub const APPEND_ENTRIES_MAX: u64 = 256;
 
-/// Startup reads whole segments, and the log keeps at most about 15 000 entries, or 6 MB of typical ones.
+/// Segments are small because startup reads them whole, and the log keeps only about 15 000 entries (typically 6 MB).
 const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// A check that must pass before log entries are purged.

@@ -267,7 +267,7 @@ impl Node {
         self.0.machine.inner().applied.subscribe()
     }
 
-    /// Watches the index of the last applied entry that changed more than the time and the sessions' own reports.
+    /// Watches the index of the last applied entry that changed any state besides the clock and the sessions' reports.
     pub fn last_change(&self) -> watch::Receiver<u64> {
         self.0.machine.inner().last_change.subscribe()
     }

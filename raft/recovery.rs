@@ -53,7 +53,7 @@ struct State {
     /// Each peer's number of synced batches.
     batches: BTreeMap<u64, u64>,
     conditions: BTreeMap<u64, (NodeCondition, Instant)>,
-    /// An index that a peer has applied and this node had not, and when that was seen.
+    /// A log index that a peer had applied before this node, and when the peer reported it. Detects that this node lags.
     target: Option<(u64, Instant)>,
 }
 

@@ -77,7 +77,7 @@ pub(crate) struct Inner {
     space: watch::Sender<SpaceWait>,
     /// Index of the last applied entry.
     pub applied: watch::Sender<u64>,
-    /// Index of the last entry that changed more than the time ([`Machine::last_change`]).
+    /// Index of the last entry that changed any state besides the clock ([`Machine::last_change`]).
     pub last_change: watch::Sender<u64>,
     pub subscribers: Subscribers,
     /// Recent state hashes with their indexes, oldest first.

@@ -53,12 +53,13 @@ pub(crate) struct ReadFrom {
 /// The message with which nodes detect a restored disk ([`crate::recovery`]).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Progress {
-    /// The sender's synced batches, once it knows that its disk is current.
+    /// The number of batches that the sender's log has synced. `None` until it knows that its disk was not restored.
     pub own_batches: Option<u64>,
-    /// The receiver's synced batches, as the sender remembers them.
+    /// The number of batches that the receiver's log has synced, as the sender remembers it.
     pub peer_batches: u64,
     pub applied: u64,
     pub condition: Option<NodeCondition>,
+    /// Set by a restored node to ask for the leader's [`Floor`].
     pub wants_floor: bool,
     pub floor: Option<Floor>,
 }

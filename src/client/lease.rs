@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// An unreachable cluster must not delay a shutdown for long; the lease then expires by itself.
+/// Time limit for releasing the lease and ending the session. After it, the lease is left to expire.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason why a process cannot hold a scope.

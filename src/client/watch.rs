@@ -23,7 +23,9 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// The holder of a lease, as last reported by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
+    /// The region whose process holds the lease.
     pub region: RegionName,
+    /// The token that the holder sends with its writes, if it fits a 64-bit integer.
     pub fencing_token: Option<i64>,
     /// The lease may have expired from this moment on.
     pub valid_until: BootTime,
@@ -38,6 +40,7 @@ pub struct HolderWatch {
 }
 
 impl HolderWatch {
+    /// Creates a watch, which reports no holder until [`Self::run`] is polled.
     pub fn new(client: Client, scope: ScopeId, clock: Arc<dyn Clock>) -> Self {
         Self { client, scope, clock, holder: watch::Sender::default() }
     }

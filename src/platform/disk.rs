@@ -86,6 +86,7 @@ pub trait Disk: Send + Sync + 'static {
     fn display_path(&self, path: &Path) -> PathBuf;
 }
 
+/// Guard that releases the lock from [`Disk::lock`] when dropped.
 pub trait DiskLock: Send + Sync {}
 
 pub trait DiskFile: Send {

@@ -90,7 +90,7 @@ impl Validity {
     }
 }
 
-/// A certificate with its key.
+/// An end-entity certificate with its private key.
 #[derive(Clone)]
 pub struct Leaf {
     pub id: SpiffeId,

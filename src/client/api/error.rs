@@ -7,6 +7,7 @@ use cryptorun_core::wire::Problem;
 pub struct FailedEndpoint {
     /// The endpoint's address, as `host:port`.
     pub endpoint: String,
+    /// A description of the failure, for display.
     pub cause: String,
 }
 

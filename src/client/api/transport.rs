@@ -32,7 +32,7 @@ impl Method {
 /// An HTTP request.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The HTTP method.
+    /// Whether the request reads, submits or removes a resource.
     pub method: Method,
     /// The path and query string.
     pub path: String,
@@ -66,9 +66,9 @@ impl Request {
 pub struct Reply {
     /// The HTTP status code.
     pub status: u16,
-    /// The response headers.
+    /// The headers as pairs of name and value. See [`Self::header`].
     pub headers: Vec<(String, String)>,
-    /// The response body.
+    /// The complete body, which may be empty.
     pub body: Bytes,
 }
 

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Work must stop when the lease has its TTL divided by this number left. Earlier notice would stop a healthy holder
-/// during an election.
+/// Work must stop once the lease's remaining time is its TTL divided by this number. Earlier notice would stop a healthy
+/// holder during an election.
 const EXPIRY_NOTICE_DIVISOR: u32 = 20;
 
 pub(super) struct CandidateState {

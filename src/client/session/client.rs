@@ -54,7 +54,7 @@ const OPEN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Delay before a directive stream is reopened.
 const STREAM_RECONNECT_DELAY: Duration = Duration::from_millis(300);
-/// The local region's node is tried first again after every this many renewals.
+/// Number of renewals after which the local region's node is tried first again.
 const PREFER_LOCAL_EVERY_RENEWALS: u64 = 15;
 /// The retry deadline for releasing a lease. After it, the lease expires by itself.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -251,7 +251,7 @@ impl SessionClient {
         }
     }
 
-    /// Records why there is no session. Each cause is logged only once, because attempts repeat twice a second.
+    /// Records why no session could be opened. Each cause is logged only once, because attempts repeat twice a second.
     fn record_open_failure(&self, why: String) {
         if self.state.in_trouble(why.clone()) {
             tracing::warn!(why, "no session with the cluster; retrying");

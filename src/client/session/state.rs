@@ -37,8 +37,8 @@ pub type LeaseCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Maximum number of distinct session errors tracked. Nodes that respond in turn produce a few.
 const CAUSES_MAX: usize = 16;
-/// How long after the start readers wait for the cluster's time. If it does not arrive, a venue's time is known by
-/// then.
+/// How long after the process starts that readers wait for the cluster's time. After that, they can use the time that
+/// a venue has reported.
 const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The user table, and the cluster that it came from. Versions are comparable only within one cluster.

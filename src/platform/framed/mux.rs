@@ -60,7 +60,7 @@ impl FrameSender {
         self.queue.send(Queued::Frame(frame, room)).await.map_err(|_| ConnectionClosed)
     }
 
-    /// Returns once everything queued so far was written.
+    /// Waits until all frames queued so far have been written.
     pub async fn flushed(&self) -> Result<(), ConnectionClosed> {
         let (done, written) = oneshot::channel();
         self.queue.send(Queued::Flush(done)).await.map_err(|_| ConnectionClosed)?;

@@ -45,6 +45,7 @@ pub struct Segment {
     pub has_records: bool,
 }
 
+/// The log's last segment, to which the writer appends.
 pub struct ActiveSegment {
     pub header: SegmentHeader,
     pub file: Box<dyn DiskFile>,

@@ -41,12 +41,12 @@ struct PreallocationThread {
 }
 
 impl Spares {
-    /// Creates a supply that allocates spares on the caller's thread.
+    /// Allocates spare files on the caller's thread.
     pub fn inline(space: Arc<SpaceMonitor>) -> Self {
         Self { space, source: Source::Inline(None) }
     }
 
-    /// Creates a supply whose background thread keeps one spare ready.
+    /// Starts a background thread that keeps one spare file ready.
     pub fn with_thread(space: Arc<SpaceMonitor>) -> io::Result<Self> {
         let (sender, ready) = sync_channel(0);
         let stop = Arc::new(AtomicBool::new(false));

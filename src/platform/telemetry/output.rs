@@ -10,7 +10,7 @@ use std::time::Duration;
 use tracing::Level;
 
 const LINES_MAX: usize = 4096;
-/// The interval of the thread's housekeeping while no line arrives.
+/// How often the logging thread reports suppressed and dropped lines while it is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]

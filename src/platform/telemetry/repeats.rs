@@ -10,9 +10,9 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 const WINDOW: Duration = Duration::from_secs(60);
-/// The limit per window for lines with the same values.
+/// Maximum log lines per window from one log statement with identical field values.
 const IDENTICAL_LINES_MAX: u32 = 5;
-/// The limit per window for all lines of a statement.
+/// Maximum log lines per window from one log statement, whatever their field values.
 const STATEMENT_LINES_MAX: u32 = 100;
 
 /// A `tracing` layer that suppresses repeated log lines. Clones share their counts.

@@ -167,7 +167,7 @@ impl Refusals {
 
     pub(super) fn record_denial(&self, login: DeniedLogin) {
         if let Some(logins) = &*lock(&self.logins) {
-            let _ = logins.try_send(login); // During a flood, denials are only counted and logged.
+            let _ = logins.try_send(login); // If the queue is full, the denial is only counted and logged.
         }
     }
 
