@@ -94,7 +94,7 @@ pub enum LabVerb {
         b: Option<String>,
         /// Cut only one direction
         #[arg(long, value_enum, default_value_t)]
-        direction: CutDirection,
+        direction: Direction,
     },
     /// Heal a link, a region's links, or all of them
     Heal {
@@ -222,18 +222,6 @@ pub struct VenueArgs {
     pub seconds: u32,
 }
 
-/// A direction to cut.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum CutDirection {
-    /// Both.
-    #[default]
-    Both,
-    /// From the first region to the second.
-    AToB,
-    /// From the second to the first.
-    BToA,
-}
-
 impl DemoArgs {
     /// Runs the demo and returns the exit code.
     #[boxed(?Send)]
@@ -263,13 +251,7 @@ impl DemoArgs {
             auto_tiers: vec![Tier::Cold],
             ..DemoOptions::lab(program, self.data, self.base_port)
         };
-        let shutdown = match Shutdown::on_signals() {
-            Ok(shutdown) => shutdown,
-            Err(error) => {
-                eprintln!("error: cannot listen for signals: {error}");
-                return 8;
-            }
-        };
+        let Some(shutdown) = listen_for_signals() else { return 8 };
         match demo::run(options, shutdown).await {
             Ok(_) => 0,
             Err(error) => {
@@ -320,19 +302,19 @@ impl LabArgs {
     }
 }
 
+/// Installs the signal handlers. Prints the error if that fails.
+pub fn listen_for_signals() -> Option<Shutdown> {
+    let report = |error: &_| eprintln!("error: cannot listen for signals: {error}");
+    Shutdown::on_signals().inspect_err(report).ok()
+}
+
 async fn run_venue_command(
     args: &VenueArgs,
     websocket: SocketAddr,
     rest: SocketAddr,
     control: SocketAddr,
 ) -> u8 {
-    let shutdown = match Shutdown::on_signals() {
-        Ok(shutdown) => shutdown,
-        Err(error) => {
-            eprintln!("error: cannot listen for signals: {error}");
-            return 8;
-        }
-    };
+    let Some(shutdown) = listen_for_signals() else { return 8 };
     let settings = VenueSimulatorSettings {
         name: "kraken".to_owned(),
         websocket,
@@ -356,14 +338,7 @@ impl LabVerb {
     fn request(&self) -> Option<LabRequest> {
         Some(match self.clone() {
             Self::Status => LabRequest::Status,
-            Self::Cut { a, b, direction } => {
-                let direction = match direction {
-                    CutDirection::Both => Direction::Both,
-                    CutDirection::AToB => Direction::AToB,
-                    CutDirection::BToA => Direction::BToA,
-                };
-                LabRequest::Link(LinkCommand::Cut { a, b, direction })
-            }
+            Self::Cut { a, b, direction } => LabRequest::Link(LinkCommand::Cut { a, b, direction }),
             Self::Heal { a, b } => {
                 LabRequest::Link(LinkCommand::Heal { a, b, direction: Direction::Both })
             }

@@ -1,22 +1,22 @@
-//! A minimal JSON HTTP client for the lab's control ports on loopback.
+//! Plain HTTP requests to the lab's own control and health ports.
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::Request;
-use hyper::header::{CONTENT_TYPE, HOST};
-use hyper_util::rt::TokioIo;
+use cryptorun_platform::tls::error_chain;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, Method, redirect};
+use rustls::crypto::ring;
+use rustls::{ClientConfig, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 
 const BODY_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LabHttpError {
     #[error("nothing listens on {address}")]
-    Unreachable { address: SocketAddr, source: std::io::Error },
+    Unreachable { address: SocketAddr, source: reqwest::Error },
     #[error("no answer from {address} within {within_ms} ms")]
     TimedOut { address: SocketAddr, within_ms: u128 },
     #[error("the connection to {address} broke: {reason}")]
@@ -32,7 +32,7 @@ pub async fn get<A: DeserializeOwned>(
     path: &str,
     timeout: Duration,
 ) -> Result<A, LabHttpError> {
-    parse_response(address, send(address, "GET", path, Bytes::new(), timeout).await?)
+    parse_response(address, send(address, Method::GET, path, Vec::new(), timeout).await?)
 }
 
 pub async fn post<A: DeserializeOwned>(
@@ -43,12 +43,22 @@ pub async fn post<A: DeserializeOwned>(
 ) -> Result<A, LabHttpError> {
     let body = serde_json::to_vec(body)
         .map_err(|error| LabHttpError::Malformed { address, reason: error.to_string() })?;
-    parse_response(address, send(address, "POST", path, body.into(), timeout).await?)
+    parse_response(address, send(address, Method::POST, path, body, timeout).await?)
+}
+
+/// Returns the status and the body of a page, whatever the status is.
+pub async fn get_text(
+    address: SocketAddr,
+    path: &str,
+    timeout: Duration,
+) -> Result<(u16, String), LabHttpError> {
+    let (status, body) = send(address, Method::GET, path, Vec::new(), timeout).await?;
+    Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }
 
 fn parse_response<A: DeserializeOwned>(
     address: SocketAddr,
-    (status, body): (u16, Bytes),
+    (status, body): (u16, Vec<u8>),
 ) -> Result<A, LabHttpError> {
     if !(200..300).contains(&status) {
         let reason = String::from_utf8_lossy(&body).trim().to_owned();
@@ -58,51 +68,36 @@ fn parse_response<A: DeserializeOwned>(
         .map_err(|error| LabHttpError::Malformed { address, reason: error.to_string() })
 }
 
+/// Sends one request on a new connection. It uses no proxy, because every address is on this machine.
 async fn send(
     address: SocketAddr,
-    method: &str,
+    method: Method,
     path: &str,
-    body: Bytes,
+    body: Vec<u8>,
     timeout: Duration,
-) -> Result<(u16, Bytes), LabHttpError> {
+) -> Result<(u16, Vec<u8>), LabHttpError> {
     let broken = |reason: String| LabHttpError::Broken { address, reason };
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header(HOST, address.to_string())
-        .header(CONTENT_TYPE, "application/json")
-        .body(Full::new(body))
-        .map_err(|error| broken(error.to_string()))?;
-    let exchange = async {
-        let stream = TcpStream::connect(address)
-            .await
-            .map_err(|source| LabHttpError::Unreachable { address, source })?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| broken(error.to_string()))?;
-        let answer = async {
-            let response =
-                sender.send_request(request).await.map_err(|error| broken(error.to_string()))?;
-            let status = response.status().as_u16();
-            let body = Limited::new(response.into_body(), BODY_MAX)
-                .collect()
-                .await
-                .map_err(|error| broken(error.to_string()))?;
-            Ok((status, body.to_bytes()))
-        };
-        let mut connection = std::pin::pin!(connection);
-        let mut answer = std::pin::pin!(answer);
-        tokio::select! {
-            biased;
-            result = &mut answer => result,
-            ended = &mut connection => match ended {
-                Ok(()) => answer.await,
-                Err(error) => Err(broken(error.to_string())),
-            },
+    let failed = |source: reqwest::Error| match source {
+        _ if source.is_timeout() => {
+            LabHttpError::TimedOut { address, within_ms: timeout.as_millis() }
         }
+        _ if source.is_connect() => LabHttpError::Unreachable { address, source },
+        _ => broken(error_chain(&source.without_url())),
     };
-    match tokio::time::timeout(timeout, exchange).await {
-        Ok(result) => result,
-        Err(_) => Err(LabHttpError::TimedOut { address, within_ms: timeout.as_millis() }),
+    // reqwest needs a TLS configuration even for plain HTTP. This one trusts no server.
+    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let tls = tls.with_safe_default_protocol_versions().map_err(|e| broken(e.to_string()))?;
+    let tls = tls.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+    let client = Client::builder().tls_backend_preconfigured(tls).no_proxy().timeout(timeout);
+    let client = client.redirect(redirect::Policy::none()).build().map_err(failed)?;
+    let request = client.request(method, format!("http://{address}{path}")).body(body);
+    let request = request.header(CONTENT_TYPE, "application/json");
+    let (mut response, mut body) = (request.send().await.map_err(failed)?, Vec::new());
+    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > BODY_MAX {
+            return Err(broken("length limit exceeded".to_owned()));
+        }
     }
+    Ok((response.status().as_u16(), body))
 }

@@ -9,6 +9,7 @@ pub mod demo;
 pub mod http;
 pub mod netns;
 pub mod ports;
+pub mod probe;
 pub mod protocol;
 pub mod supervisor;
 pub mod venue;

@@ -22,6 +22,8 @@ use std::process::{Command, Stdio};
 const IN_NAMESPACE_VARIABLE: &str = "CRYPTORUN_OWN_NETWORK";
 /// The folder in which `ip netns` keeps named namespaces.
 const NETNS_FOLDER: &str = "/run/netns";
+/// The nftables table of [`Namespaces::drop_packets`]. A region has one at a time.
+const FIREWALL_TABLE: &str = "chaos";
 const HUB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const REQUIRED_TOOLS: [&str; 5] = ["unshare", "nsenter", "ip", "nft", "mount"];
 
@@ -33,6 +35,12 @@ pub enum NetnsError {
     Failed { line: String, stderr: String },
     #[error("no region '{0}' has a namespace")]
     UnknownRegion(String),
+    #[error("there is no {0} on this machine")]
+    MissingTool(&'static str),
+    #[error("this user may not make network namespaces here")]
+    NotPermitted,
+    #[error("unshare: {0}")]
+    Reexec(io::Error),
 }
 
 /// Re-executes this program in new network and mount namespaces. Returns `Ok` in the re-executed process. Must be
@@ -40,14 +48,14 @@ pub enum NetnsError {
 ///
 /// # Errors
 /// Fails if a required tool is missing, or if the user may not create namespaces.
-pub fn reexec_in_namespace() -> Result<(), String> {
+pub fn reexec_in_namespace() -> Result<(), NetnsError> {
     if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return Ok(());
     }
     for tool in REQUIRED_TOOLS {
         let found = Command::new("sh").args(["-c", &format!("command -v {tool}")]).output();
         if !found.is_ok_and(|found| found.status.success()) {
-            return Err(format!("there is no {tool} on this machine"));
+            return Err(NetnsError::MissingTool(tool));
         }
     }
     let as_root = ["--net", "--mount", "--propagation", "private"];
@@ -60,15 +68,15 @@ pub fn reexec_in_namespace() -> Result<(), String> {
         let tried = Command::new("unshare").args(words).args(["sh", "-c", probe]).output();
         tried.is_ok_and(|tried| tried.status.success())
     });
-    let words = words.ok_or("this user may not make network namespaces here")?;
-    let program = std::env::current_exe().map_err(|error| error.to_string())?;
+    let words = words.ok_or(NetnsError::NotPermitted)?;
+    let program = std::env::current_exe().map_err(NetnsError::Reexec)?;
     let error = Command::new("unshare")
         .args(words)
         .arg(program)
         .args(std::env::args_os().skip(1))
         .env(IN_NAMESPACE_VARIABLE, "1")
         .exec();
-    Err(format!("unshare: {error}"))
+    Err(NetnsError::Reexec(error))
 }
 
 /// The network namespaces of a lab's regions.
@@ -152,26 +160,25 @@ impl Namespaces {
 
     /// Adds an nftables table to a region that counts and drops all inbound and outbound packets that satisfy one of
     /// `matches`.
-    pub fn drop_packets(
-        &self,
-        region: &str,
-        table: &str,
-        matches: &[String],
-    ) -> Result<(), NetnsError> {
+    pub fn drop_packets(&self, region: &str, matches: &[String]) -> Result<(), NetnsError> {
         let rules: String = matches.iter().map(|m| format!("    {m} counter drop\n")).collect();
         let chain = |hook: &str| {
             format!("  chain {hook} {{\n    type filter hook {hook} priority 0;\n{rules}  }}\n")
         };
-        let text = format!("table inet {table} {{\n{}{}}}\n", chain("input"), chain("output"));
-        self.run_in_region(region, &["nft", &text])?;
-        Ok(())
+        let text =
+            format!("table inet {FIREWALL_TABLE} {{\n{}{}}}\n", chain("input"), chain("output"));
+        self.run_in_region(region, &["nft", &text]).map(drop)
     }
 
-    /// Deletes a table added by [`Self::drop_packets`], and returns the number of packets that it dropped.
-    pub fn stop_dropping_packets(&self, region: &str, table: &str) -> Result<u64, NetnsError> {
-        let listed = self.run_in_region(region, &["nft", "list", "table", "inet", table])?;
-        self.run_in_region(region, &["nft", "delete", "table", "inet", table])?;
+    /// Returns the number of packets dropped since [`Self::drop_packets`].
+    pub fn dropped_packets(&self, region: &str) -> Result<u64, NetnsError> {
+        let listed =
+            self.run_in_region(region, &["nft", "list", "table", "inet", FIREWALL_TABLE])?;
         Ok(sum_packet_counters(&listed))
+    }
+
+    pub fn stop_dropping_packets(&self, region: &str) -> Result<(), NetnsError> {
+        self.run_in_region(region, &["nft", "delete", "table", "inet", FIREWALL_TABLE]).map(drop)
     }
 
     fn run_in_region(&self, region: &str, words: &[&str]) -> Result<String, NetnsError> {

@@ -4,6 +4,9 @@ use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
+/// The ports that [`reserve_free_block`] searches. Linux's ephemeral ports begin after them.
+const FREE_PORT_RANGE: std::ops::Range<u16> = 24_000..32_768;
+
 /// A range of loopback ports that were all free when it was created, handed out one at a time.
 #[derive(Debug)]
 pub struct PortBlock {
@@ -22,6 +25,8 @@ pub enum PortError {
     OutOfRange { base: u16, count: u16 },
     #[error("all {count} ports of the block are used")]
     Exhausted { count: u16 },
+    #[error("no block of {count} ports is free")]
+    NoFreeBlock { count: u16 },
 }
 
 /// The process that uses a port, if it is visible to this user.
@@ -68,6 +73,20 @@ impl PortBlock {
             _ => Err(PortError::Exhausted { count: self.count }),
         }
     }
+}
+
+/// Finds `count` consecutive free ports, and returns the first.
+///
+/// The returned listener occupies the port after the block. Until it is dropped, other searches skip the block, even
+/// while its ports are unbound, such as before a lab starts or while a process is down.
+pub fn reserve_free_block(count: u16) -> Result<(u16, TcpListener), PortError> {
+    let bases = (FREE_PORT_RANGE.start..FREE_PORT_RANGE.end.saturating_sub(count))
+        .step_by(usize::from(count) + 1);
+    let mut reserved = bases.filter_map(|base| {
+        Some((base, TcpListener::bind((Ipv4Addr::LOCALHOST, base + count)).ok()?))
+    });
+    let free = reserved.find(|(base, _)| PortBlock::take(*base, count).is_ok());
+    free.ok_or(PortError::NoFreeBlock { count })
 }
 
 /// Finds the process that uses `port`, by matching the socket inodes in `/proc/net` against each process's file
@@ -125,6 +144,12 @@ mod tests {
         assert_eq!(*port, taken);
         assert_eq!(holder.process.as_ref().map(|(pid, _)| *pid), Some(std::process::id()));
         assert!(error.to_string().starts_with(&format!("port {taken} is taken by pid ")));
+    }
+
+    #[test]
+    fn a_reserved_block_is_not_found_again() {
+        let (first, _reservation) = reserve_free_block(64).unwrap();
+        assert!(reserve_free_block(64).unwrap().0.abs_diff(first) > 64);
     }
 
     #[test]

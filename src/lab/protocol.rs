@@ -258,12 +258,15 @@ pub struct VenueFaultResponse {
 pub type Addresses = BTreeMap<String, SocketAddr>;
 
 /// The direction of a link between regions `a` and `b`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Direction {
+    /// Both.
     #[default]
     Both,
+    /// From the first region to the second.
     AToB,
+    /// From the second to the first.
     BToA,
 }
 

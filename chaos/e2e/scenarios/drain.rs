@@ -2,80 +2,64 @@
 //! promotions are the drain's own switchovers.
 
 use crate::Arguments;
-use crate::judge;
+use crate::judge::run_case;
 use crate::runbook::Runbook;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World};
-use cryptorun_core::model::promotion::{Outcome, State};
+use crate::verdict::{check, check_empty, note};
+use crate::world::{LabConfig, World, is_done};
+use cryptorun_core::model::promotion::State;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::NoticeSent;
-use std::collections::BTreeMap;
+use cryptorun_lab::probe::{OrFail, Result, fail, wait_for};
+use std::fs;
+use tokio::time::sleep;
 
 const NAME: &str = "drain";
 const RUNBOOK: &str = include_str!("../../../docs/runbooks/drain-region.md");
 /// The region to drain: the warm scope's primary, where the runbook's commands run.
 const REGION: &str = "us-east-1";
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+pub async fn run(arguments: &Arguments) -> Result {
     let rounds = if arguments.quick { 2 } else { 20 };
-    let act =
-        async |world: &World, verdicts: &mut Verdicts| case_body(world, rounds, verdicts).await;
-    judge::run_case(&LabConfig::default(), NAME, arguments, verdicts, act).await
+    let act = async |world: &World| case_body(world, rounds).await;
+    run_case(&LabConfig::default(), NAME, arguments, act).await
 }
 
-async fn case_body(
-    world: &World,
-    rounds: usize,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+async fn case_body(world: &World, rounds: usize) -> Result {
     // Stay down for longer than it takes to declare a region lost and request a failover.
     let downtime = Millis(world.options.detection().0 + 5_000);
     for round in 1..=rounds {
-        let variables =
-            BTreeMap::from([("REGION", REGION.to_owned()), ("RULE", format!("R-{round}"))]);
-        for heading in ["Procedure", "When the machines are back", "Verification"] {
-            let section = Runbook::section(&format!("{NAME} {round}"), RUNBOOK, heading)?;
-            section.follow(world, &variables, verdicts).await?;
-            if heading == "Procedure" {
-                tokio::time::sleep(downtime.to_duration()).await;
-            }
-        }
+        let name = format!("{NAME} {round}");
+        let book = Runbook::new(world, &name, RUNBOOK).with("REGION", REGION);
+        let book = book.with("RULE", format!("R-{round}"));
+        book.follow(&["Procedure"]).await?;
+        sleep(downtime.to_duration()).await;
+        book.follow(&["When the machines are back", "Verification"]).await?;
     }
     // The scope has moved back, but the last promotion may still be running its remaining steps.
-    let promotions = world
-        .wait_for("the end of the last promotion", Millis::secs(30), async |world| {
-            let promotions = world.ana().promotions().await?;
-            let all_ended = promotions.iter().all(|p| matches!(p.promotion.state, State::Ended(_)));
-            Ok(all_ended.then_some(promotions))
-        })
-        .await?;
+    let promotions = wait_for("the end of the last promotion", Millis::secs(30), async || {
+        let promotions = world.try_promotions().await?;
+        let all_ended = promotions.iter().all(|p| matches!(p.state, State::Ended(_)));
+        all_ended.then_some(promotions).or_fail("a promotion is open")
+    })
+    .await?;
     let (own, others): (Vec<_>, Vec<_>) =
-        promotions.iter().map(|status| &status.promotion).partition(|promotion| {
-            promotion.is_preapproved() && promotion.state == State::Ended(Outcome::Done)
-        });
+        promotions.iter().partition(|it| it.is_preapproved() && is_done(it));
     let text =
         format!("{} of {} are completed switchovers of a drain", own.len(), promotions.len());
-    others.iter().for_each(|other| verdicts.note(format!("{}: {:?}", other.id, other.state)));
-    verdicts.check(
-        "the only promotions are the drain's switchovers",
-        others.is_empty() && own.len() == 2 * rounds,
-        text,
-    );
-    let pages = std::fs::read_to_string(world.lab.pager_log()).unwrap_or_default();
+    others.iter().for_each(|other| note(format!("{}: {:?}", other.id, other.state)));
+    let holds = others.is_empty() && own.len() == 2 * rounds;
+    check("the only promotions are the drain's switchovers", holds, text);
+    let pages = fs::read_to_string(world.lab.pager_log()).unwrap_or_default();
     let mut unexpected_pages = Vec::new();
     for line in pages.lines() {
         let notice: NoticeSent = serde_json::from_str(line)
-            .map_err(|error| ScenarioError::new(format!("the pager received '{line}': {error}")))?;
+            .or_else(|error| fail(format!("the pager received '{line}': {error}")))?;
         if !notice.subject.starts_with("R-") {
             unexpected_pages.push(notice.text);
         }
     }
-    let calls = pages.lines().count();
-    let text = format!(
-        "{} of {calls} notifications are not approval requests for a drain",
-        unexpected_pages.len()
-    );
-    verdicts.check("no user is paged", unexpected_pages.is_empty(), text);
-    unexpected_pages.iter().for_each(|text| verdicts.note(text.clone()));
+    let text =
+        format!("{} notifications, all approval requests for a drain", pages.lines().count());
+    check_empty("no user is paged", unexpected_pages, text);
     Ok(())
 }

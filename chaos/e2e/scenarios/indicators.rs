@@ -1,66 +1,125 @@
-//! Proves that every indicator can turn red: each row of the table injects a fault, sees its indicators fire, removes
-//! the fault, sees them clear, and compares the data with the venue's own list.
+//! Proves that every indicator can turn red: each row of the fault table injects a fault, sees its indicators fire,
+//! heals the fault, sees them clear, and compares the data with the venue's own list.
 //!
 //! Rows share a lab until one fails. Shipped alerts have their own table in `config/prometheus/alerts.test.yaml`.
 
-use crate::Arguments;
-use crate::faults::indicator;
-use crate::judge;
-use crate::world::time_shim::TimeShim;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World};
-use cryptorun_lab::demo::layout::Lab;
+use crate::candle_check::{check_served_candles, minute};
+use crate::faults::{
+    Fault, HANG_TIMEOUT, Indicator, Indicators, READING_INTERVAL, Reading, Trial, error_counts,
+};
+use crate::verdict::{begin_case, check_empty, check_ok, has_case_failed, ok_or_fail};
+use crate::world::{LabConfig, TimeShim, World, launch};
+use crate::{Arguments, judge, stored};
+use cryptorun_core::model::scope::Tier;
+use cryptorun_lab::probe::{OrFail, Result, fail, now, since};
+use cryptorun_platform::clock::{Clock, SystemClock};
 use std::rc::Rc;
-use crate::faults::table::{ROWS, Row};
-use crate::faults::trial::Trial;
+use tokio::time::sleep;
 
 const NAME: &str = "indicators";
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
-    verdicts.case(NAME);
-    let required = indicator::required();
-    let has_row = |indicator: &_| ROWS.iter().any(|row| row.indicators.contains(indicator));
-    let without_row = required.iter().filter(|indicator| !has_row(indicator));
-    verdicts.check_empty(
-        "every indicator has a row",
-        without_row,
-        format!("{} indicators", required.len()),
-    );
+pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
+    begin_case(NAME);
+    let mut rows: Vec<_> =
+        faults.iter().filter_map(|it| Some((it, it.indicators.as_ref()?))).collect();
+    let required = Indicator::required();
+    let without_row =
+        required.iter().filter(|it| !rows.iter().any(|(_, row)| row.red.contains(it)));
+    check_empty("every indicator has a row", without_row, format!("{} indicators", required.len()));
 
-    let shim = TimeShim::build_or_skip()
-        .ok_or_else(|| ScenarioError::new("the clock fault needs a C compiler"))?;
-    let is_wanted = |row: &&Row| arguments.selects(row.name) && !(arguments.quick && row.is_slow);
-    let mut rows = ROWS.iter().filter(is_wanted).peekable();
-    while let Some(first) = rows.peek().copied() {
-        let world =
-            World::start(arguments, &format!("{NAME} {}", first.name), &lab_config(first, &shim))
-                .await?;
-        while let Some(row) = rows.next_if(|row| row.all_venues == first.all_venues) {
-            verdicts.case(row.name);
-            let done = Trial::run(&world, &shim, row, verdicts).await;
-            verdicts.ok_or_fail("the row completes", done);
-            if !verdicts.case_is_clean() {
-                break;
+    let shim = TimeShim::build_or_skip().or_fail("the clock fault needs a C compiler")?;
+    rows.retain(|(fault, row)| arguments.selects(fault.name) && !(arguments.quick && row.is_slow));
+    let mut rows = rows.into_iter().peekable();
+    while let Some(&(first, &Indicators { all_venues, .. })) = rows.peek() {
+        let config = LabConfig {
+            // Holders are restarted more often than the default allows without approval.
+            limits: &[("regrant_max", "1000")],
+            tables: true,
+            // The two busy pairs have a candle in every minute.
+            options: Some(|options| options.pairs = 2),
+            all_venues,
+            shim: Some(Rc::clone(&shim)),
+            ..LabConfig::default()
+        };
+        launch(&config, &format!("{NAME} {}", first.name), arguments, async |world| {
+            while let Some((fault, row)) = rows.next_if(|(_, row)| row.all_venues == all_venues) {
+                begin_case(fault.name);
+                ok_or_fail("the row completes", run_fault(world, fault, row).await);
+                if has_case_failed() {
+                    break;
+                }
             }
-        }
-        let end = judge::check_invariants(&world, verdicts).await;
-        verdicts.ok_or_fail("the final checks complete", end);
-        world.stop(verdicts).await;
+            judge::check_invariants(world).await
+        })
+        .await?;
     }
-    shim.remove();
     Ok(())
 }
 
-fn lab_config(row: &Row, shim: &Rc<TimeShim>) -> LabConfig {
-    let shim = Rc::clone(shim);
-    LabConfig {
-        // Holders are restarted more often than the default allows without approval.
-        limits: &[("regrant_max", "1000")],
-        tables: true,
-        // The two busy pairs have a candle in every minute.
-        options: Some(|options| options.pairs = 2),
-        all_venues: row.all_venues,
-        setup: Some(Rc::new(move |lab: &mut Lab| shim.preload_into(lab))),
-        ..LabConfig::default()
+async fn run_fault(world: &World, fault: &Fault, expected: &Indicators) -> Result {
+    let mut trial = Trial::begin(world, fault).await?;
+    expect_not_red(&mut trial, expected, "is silent", true).await?;
+    trial.audit_start = world.audit().await?.end.seq;
+    fault.inject(&mut trial).await?;
+    expect_red(&trial, expected).await;
+    fault.heal(&mut trial).await?;
+    world.approve_until_healthy(HANG_TIMEOUT).await?;
+    expect_not_red(&mut trial, expected, "clears", false).await?;
+    fault.verify(&mut trial).await?;
+    compare_with_venue(&trial, expected.tier).await
+}
+
+/// Waits for each indicator to fire, in the row's order, so that a general indicator is read only after a specific one.
+async fn expect_red(trial: &Trial<'_>, expected: &Indicators) {
+    for indicator in &expected.red {
+        let fired = loop {
+            match indicator.has_fired(trial).await {
+                Err(_) if since(trial.injected_at) <= expected.within => {
+                    sleep(READING_INTERVAL).await
+                }
+                fired => break fired.map(|it| format!("after {}: {it}", since(trial.injected_at))),
+            }
+        };
+        check_ok(&format!("{indicator} fires"), fired);
     }
+}
+
+/// Waits until each indicator is green, in the row's order. A counter is green once it stops increasing.
+async fn expect_not_red(
+    trial: &mut Trial<'_>,
+    expected: &Indicators,
+    expectation: &str,
+    may_be_unknown: bool,
+) -> Result {
+    for indicator in &expected.red {
+        let begun = now();
+        let green = loop {
+            if let Indicator::Errors(_) = indicator {
+                trial.error_counts = error_counts(trial).await?;
+                sleep(READING_INTERVAL * 4).await;
+            }
+            match indicator.read(trial).await {
+                Ok(Reading::Green(evidence)) => break Ok(evidence),
+                Ok(Reading::Unknown(evidence)) if may_be_unknown => break Ok(evidence),
+                _ if since(begun) <= HANG_TIMEOUT => sleep(READING_INTERVAL).await,
+                Ok(Reading::Red(seen) | Reading::Unknown(seen)) => break fail(seen),
+                Err(failure) => break Err(failure),
+            }
+        };
+        check_ok(&format!("{indicator} {expectation}"), green);
+    }
+    Ok(())
+}
+
+/// Compares all regions' tables with the venue since the lab started, and for a warm row their candles too.
+async fn compare_with_venue(trial: &Trial<'_>, tier: Tier) -> Result {
+    let (world, end) = (trial.world, SystemClock.wall());
+    stored::check_tables(world, &(world.ready_at..end)).await?;
+    // Skip the first minute, which is incomplete. Comparing a minute that is still open takes an extra wait.
+    let first = minute(world.ready_at) + 1;
+    let last = first.max(minute(end) - u64::from(trial.candle.is_some()));
+    for symbol in world.options.symbols().into_iter().filter(|_| tier == Tier::Warm) {
+        check_served_candles(world, symbol, first..=last).await?;
+    }
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Invalid TLS clients that the servers must reject: one without a certificate, and one that offers only TLS 1.2.
 
+use cryptorun_lab::probe::{OrFail, Result, ensure, fail};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -54,47 +55,39 @@ impl ServerCertVerifier for AcceptAnyServer {
 }
 
 /// Connects without a client certificate and sends a request. Returns the number of bytes received, or the failure.
-pub async fn connect_without_certificate(to: SocketAddr, protocol: &[u8]) -> Result<usize, String> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+pub async fn connect_without_certificate(to: SocketAddr, protocol: &[u8]) -> Result<usize> {
+    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
         .with_no_client_auth();
-    let mut config = config;
+
     config.alpn_protocols = vec![protocol.to_vec()];
     let exchange = async {
-        let stream = TcpStream::connect(to).await.map_err(|error| error.to_string())?;
+        let stream = TcpStream::connect(to).await?;
         let name = ServerName::IpAddress(to.ip().into());
-        let mut stream = TlsConnector::from(Arc::new(config))
-            .connect(name, stream)
-            .await
-            .map_err(|error| error.to_string())?;
+        let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
         let request = b"GET /v1/status HTTP/1.1\r\nhost: x\r\n\r\n";
-        stream.write_all(request).await.map_err(|error| error.to_string())?;
-        let mut response = [0; 256];
-        stream.read(&mut response).await.map_err(|error| error.to_string())
+        stream.write_all(request).await?;
+        let received = stream.read(&mut [0; 256]).await?;
+        ensure(received > 0, "closed").map(|()| received)
     };
-    match timeout(EXCHANGE_TIMEOUT, exchange).await {
-        Ok(Ok(0)) => Err("closed".to_owned()),
-        Ok(done) => done,
-        Err(_) => Err("no response".to_owned()),
-    }
+    timeout(EXCHANGE_TIMEOUT, exchange).await.ok().or_fail("no response")?
 }
 
 /// Sends a hand-built TLS 1.2 `ClientHello`. Returns the level and code of the server's alert.
-pub async fn connect_with_tls12(to: SocketAddr) -> Result<(u8, u8), String> {
+pub async fn connect_with_tls12(to: SocketAddr) -> Result<(u8, u8)> {
     let exchange = async {
-        let mut stream = TcpStream::connect(to).await.map_err(|error| error.to_string())?;
-        stream.write_all(&client_hello_12()).await.map_err(|error| error.to_string())?;
+        let mut stream = TcpStream::connect(to).await?;
+        stream.write_all(&client_hello_12()).await?;
         let mut record = [0; 7];
-        stream.read_exact(&mut record).await.map_err(|error| error.to_string())?;
+        stream.read_exact(&mut record).await?;
         match record {
             [21, _, _, _, _, level, alert] => Ok((level, alert)),
-            other => Err(format!("expected an alert record, got: {other:?}")),
+            other => fail(format!("expected an alert record, got: {other:?}")),
         }
     };
-    timeout(EXCHANGE_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("no response".to_owned()))
+    timeout(EXCHANGE_TIMEOUT, exchange).await.ok().or_fail("no response")?
 }
 
 /// Builds a TLS 1.2 `ClientHello` (RFC 5246 §7.4.1.2). It omits `supported_versions`, which would offer TLS 1.3.

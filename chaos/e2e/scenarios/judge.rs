@@ -1,93 +1,69 @@
 //! The case runner, and the invariants checked after every case from journals, the audit log and node state.
 
 use crate::Arguments;
-use crate::verdict::Verdicts;
-use crate::world::{Baseline, LabConfig, ScenarioError, World, cold, warm_eu};
+use crate::verdict::{begin_case, check, check_invariant, ok_or_fail};
+use crate::world::{cold, Baseline, LabConfig, World, launch, warm_eu};
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{Fate, Journal, JournalRange};
-use cryptorun_lab::demo::proof;
 use cryptorun_lab::demo::stages::warm_scope;
-use cryptorun_lab::demo::tiers;
+use cryptorun_lab::demo::{proof, tiers};
+use cryptorun_lab::probe::Result;
 use std::collections::BTreeMap;
 
 /// Starts a lab, runs `act`, checks the invariants and stops the lab. Does nothing if `--only` excludes the case.
 pub async fn run_case(
-    config: &LabConfig,
+    config: &LabConfig<'_>,
     name: &str,
     arguments: &Arguments,
-    verdicts: &mut Verdicts,
-    act: impl AsyncFnOnce(&World, &mut Verdicts) -> Result<(), ScenarioError>,
-) -> Result<(), ScenarioError> {
+    act: impl AsyncFnOnce(&World) -> Result,
+) -> Result {
     if !arguments.selects(name) {
         return Ok(());
     }
-    verdicts.case(name);
-    let world = World::start(arguments, name, config).await?;
-    let done = act(&world, verdicts).await;
-    verdicts.ok_or_fail("the case completes", done);
-    let end = check_invariants(&world, verdicts).await;
-    verdicts.ok_or_fail("the final checks complete", end);
-    world.stop(verdicts).await;
-    Ok(())
+    begin_case(name);
+    launch(config, name, arguments, async |world| {
+        ok_or_fail("the case completes", act(world).await);
+        check_invariants(world).await
+    })
+    .await
 }
 
 /// Checks the invariants that must hold in every lab before it is stopped.
-pub async fn check_invariants(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
-    check_invariants_with_clock(world, &|_, shown| shown, verdicts).await
-}
-
-/// Like [`check_invariants`], for workers with skewed clocks. `true_time` converts a region's timestamps to real time.
-pub async fn check_invariants_with_clock(
-    world: &World,
-    true_time: &dyn Fn(&str, u64) -> u64,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+pub async fn check_invariants(world: &World) -> Result {
     let tables = world.options.tables.then(cold);
     for scope in [warm_scope(), warm_eu()].into_iter().chain(tables) {
         let mut journals = world.journals(&scope).await?;
         for (region, journal) in &mut journals {
             for range in &mut journal.ranges {
-                range.first_boot_ns = true_time(region, range.first_boot_ns);
-                range.last_boot_ns = true_time(region, range.last_boot_ns);
+                range.first_boot_ns = world.true_time(region, range.first_boot_ns);
+                range.last_boot_ns = world.true_time(region, range.last_boot_ns);
             }
         }
-        check_single_writer(&scope, &journals, verdicts);
-        check_forks_recorded(&scope, &journals, verdicts);
+        check_single_writer(&scope, &journals);
+        check_forks_recorded(&scope, &journals);
     }
-    for invariant in [
-        proof::audit_verifies(world.ana()).await,
-        proof::nodes_agree(&world.lab, world.ana()).await,
-    ] {
-        verdicts.check(invariant.name, invariant.holds, invariant.evidence);
-    }
+    check_invariant(proof::audit_verifies(world.ana()).await);
+    check_invariant(proof::nodes_agree(&world.lab, world.ana()).await);
     Ok(())
 }
 
 /// Checks that all regions have the same cold tables, with every trade exactly once.
-pub async fn check_cold_tables(world: &World, verdicts: &mut Verdicts) {
-    for invariant in [
-        tiers::tables_agree(&world.lab, world.ana()).await,
-        tiers::trades_stored_exactly_once(&world.lab, world.ana()).await,
-    ] {
-        verdicts.check(invariant.name, invariant.holds, invariant.evidence);
-    }
+pub async fn check_cold_tables(world: &World) {
+    check_invariant(tiers::tables_agree(&world.lab, world.ana()).await);
+    check_invariant(tiers::trades_stored_exactly_once(&world.lab, world.ana()).await);
 }
 
 /// Checks that the accepted writes of two tokens never overlap, and that no write follows one with a higher token.
-pub fn check_single_writer(
-    scope: &ScopeId,
-    journals: &BTreeMap<String, Journal>,
-    verdicts: &mut Verdicts,
-) {
+fn check_single_writer(scope: &ScopeId, journals: &BTreeMap<String, Journal>) {
     let accepted = proof::accepted_ranges(journals);
     let one = proof::one_accepted_writer(&accepted);
-    verdicts.check(&format!("{scope} {}", one.name), one.holds, one.evidence);
+    check(&format!("{scope} {}", one.name), one.holds, one.evidence);
     let mut epochs: Vec<_> = accepted.iter().map(|(_, range)| range.token).collect();
     epochs.dedup();
     if epochs.len() > 1 {
         let order = proof::nothing_visible_after_a_higher_token(&accepted);
-        verdicts.check(&format!("{scope} {}", order.name), order.holds, order.evidence);
+        check(&format!("{scope} {}", order.name), order.holds, order.evidence);
     }
 }
 
@@ -107,11 +83,7 @@ pub fn forks_cover_journal(scope: &ScopeId, forked: &[&JournalRange], forks: &[&
 }
 
 /// Checks that every forked or late write is in a named fork.
-pub fn check_forks_recorded(
-    scope: &ScopeId,
-    journals: &BTreeMap<String, Journal>,
-    verdicts: &mut Verdicts,
-) {
+fn check_forks_recorded(scope: &ScopeId, journals: &BTreeMap<String, Journal>) {
     for (region, journal) in journals {
         let forked: Vec<_> = journal.ranges.iter().filter(|it| it.fate == Fate::Forked).collect();
         let journaled_rows: u64 = forked.iter().map(|range| range.rows).sum();
@@ -126,57 +98,64 @@ pub fn check_forks_recorded(
             names.join(", ")
         );
         let holds = forks_cover_journal(scope, &forked, &journal.forks.iter().collect::<Vec<_>>());
-        verdicts.check(&format!("{scope} forks are named and counted"), holds, text);
+        check(&format!("{scope} forks are named and counted"), holds, text);
     }
 }
 
-/// Returns the subject and detail of each audited grant of `scope` since `before`, including grants by promotions.
-pub async fn grants_since(
-    world: &World,
-    before: &Baseline,
-    scope: &ScopeId,
-) -> Result<Vec<(String, String)>, ScenarioError> {
-    let entries = world.audit_entries_after(before.audit_seq).await?;
-    let name = scope.to_string();
-    Ok(entries
-        .into_iter()
-        .filter(|entry| entry.action == "grant")
-        .filter(|entry| entry.subject.split(' ').next() == Some(&name))
-        .map(|entry| (entry.subject, entry.detail))
-        .collect())
+/// Checks that the scope stayed in its region through a regrant: it has a higher token, and no promotion was requested.
+pub async fn check_regranted(world: &World, before: &Baseline, scope: &ScopeId) -> Result {
+    let (after, name) = (world.baseline().await?, scope.to_string());
+    // A grant by a promotion has more words after the scope in its subject.
+    let mut grants = world.audit_entries_after(before.audit_seq).await?;
+    grants.retain(|it| it.action == "grant" && it.subject.split(' ').next() == Some(&name));
+    let (all, regrants) = (grants.len(), grants.iter().filter(|it| it.subject == name).count());
+    let (old, new, holder) = (before.token(scope), after.token(scope), after.holder(scope));
+    let has_stayed = holder.is_some() && holder == before.holder(scope);
+    let opened = after.promotions.iter().filter(|id| !before.promotions.contains(id)).count();
+    let holds = has_stayed && new > old && regrants == all && regrants > 0 && opened == 0;
+    let text = format!(
+        "{old} -> {new} at {}, {regrants} of {all} grants without a promotion, {opened} requests opened",
+        holder.unwrap_or("no holder"),
+    );
+    check(&format!("{scope} is regranted to the same region"), holds, text);
+    Ok(())
 }
 
-/// Checks that the scope stayed in its region through a regrant: it has a higher token, and no promotion was requested.
-pub async fn check_regranted(
-    world: &World,
-    before: &Baseline,
-    scope: &ScopeId,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
-    let after = world.baseline().await?;
-    let grants = grants_since(world, before, scope).await?;
-    let regrants = grants.iter().filter(|(subject, _)| *subject == scope.to_string()).count();
-    let same = before.holder(scope) == after.holder(scope) && before.holder(scope).is_some();
-    let token_increased = after.token(scope) > before.token(scope);
-    let new_promotions: Vec<String> = after
-        .promotions
-        .iter()
-        .filter(|id| !before.promotions.contains(id))
-        .map(ToString::to_string)
-        .collect();
-    let holds = same
-        && token_increased
-        && regrants == grants.len()
-        && regrants > 0
-        && new_promotions.is_empty();
-    let text = format!(
-        "{} -> {} at {}, {regrants} of {} grants without a promotion, requests opened: {}",
-        before.token(scope),
-        after.token(scope),
-        after.holder(scope).unwrap_or_else(|| "no holder".to_owned()),
-        grants.len(),
-        if new_promotions.is_empty() { "none".to_owned() } else { new_promotions.join(", ") },
-    );
-    verdicts.check(&format!("{scope} is regranted to the same region"), holds, text);
-    Ok(())
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_core::types::time::WallTime;
+    use cryptorun_core::types::token::Token;
+
+    fn fork(epoch: u64, from_seq: u64, to_seq: u64, rows: u64) -> Fork {
+        let token = Token { incarnation: 0, epoch };
+        Fork { name: String::new(), token, from_seq, to_seq, rows, bytes: 1 }
+    }
+
+    #[test]
+    fn a_discarded_fork_does_not_cover_the_journal() {
+        let (first, second) = (fork(1, 5, 6, 2), fork(2, 9, 9, 1));
+        let ranges = [&first, &second].map(|it| JournalRange {
+            token: it.token,
+            fate: Fate::Forked,
+            from_seq: it.from_seq,
+            to_seq: it.to_seq,
+            rows: it.rows,
+            first: WallTime(0),
+            last: WallTime(0),
+            first_boot_ns: 0,
+            last_boot_ns: 0,
+        });
+        let covers =
+            |scope, forks: &[&Fork]| forks_cover_journal(&scope, &ranges.each_ref(), forks);
+        for scope in [warm_scope, cold] {
+            assert!(covers(scope(), &[&first, &second]));
+            assert!(!covers(scope(), &[]), "all forks were discarded");
+            assert!(!covers(scope(), &[&first]), "one fork was discarded");
+            assert!(!covers(scope(), &[&fork(1, 5, 5, 1), &second]), "one record was discarded");
+            assert!(!covers(scope(), &[&first, &second, &fork(3, 12, 12, 1)]), "not journaled");
+        }
+        assert!(covers(cold(), &[&fork(1, 5, 6, 700), &second]), "a cold fork counts trades");
+        assert!(!covers(cold(), &[&fork(3, 5, 6, 2), &second]), "another token's fork");
+    }
 }

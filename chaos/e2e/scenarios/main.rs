@@ -1,6 +1,6 @@
 //! Scenarios that run the built program in three regions and inject faults.
 //!
-//! Each scenario starts its own labs (`world.rs`) and prints one line per check (`verdict.rs`). Checks use journals,
+//! Each scenario starts its own labs (`world/launch.rs`) and prints one line per check (`verdict.rs`). Checks use journals,
 //! the audit log and API responses. The exit code is 1 if a check failed, 8 if a lab did not start, and 77 if checks
 //! were skipped. No process outlives its scenario.
 
@@ -39,11 +39,13 @@ mod writes;
 
 use clap::{Parser, ValueEnum};
 use cryptorun_core::types::time::Millis;
-use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_lab::cli::listen_for_signals;
+use cryptorun_lab::probe::{Result, fail};
+use cryptorun_platform::settings::{InvalidValue, parse_duration};
+use faults::Fault;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use verdict::Verdicts;
-use world::ScenarioError;
+use verdict::{Tally, tally};
 
 /// Run the built program in three regions and inject faults
 #[derive(Clone, Debug, Parser)]
@@ -57,9 +59,9 @@ pub struct Arguments {
     /// Folder for each lab's data and logs; defaults to a temporary folder
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// First of the 64 ports that each lab uses
-    #[arg(long, default_value_t = 21_000, value_name = "PORT")]
-    base_port: u16,
+    /// First of the 64 ports that each lab uses; defaults to a free block
+    #[arg(long, value_name = "PORT")]
+    base_port: Option<u16>,
     /// Released binary to upgrade from; without it the upgrade case is skipped
     #[arg(long, value_name = "FILE")]
     older: Option<PathBuf>,
@@ -80,6 +82,9 @@ pub struct Arguments {
     /// Run only cases whose name contains this text; separate alternatives with `|`
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// Print the names of the faults that `diagnosis`, `indicators`, `soak-faults` or `chaos` injects, and exit
+    #[arg(long)]
+    list: bool,
     /// Use shorter faults and fewer rounds
     #[arg(long)]
     quick: bool,
@@ -91,7 +96,7 @@ pub struct Arguments {
     #[arg(long)]
     keep: bool,
     /// Duration of `soak` (default 30m), of `chaos` (default 3m), or of a region's total isolation in `feeds`
-    #[arg(long = "for", value_name = "SPAN", value_parser = span)]
+    #[arg(long = "for", value_name = "SPAN", value_parser = parse_span)]
     span: Option<Millis>,
     /// Seed for the order and targets of the faults in `chaos`
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
@@ -99,8 +104,8 @@ pub struct Arguments {
 }
 
 /// Parses a duration such as `90s` or `20m`.
-fn span(text: &str) -> Result<Millis, String> {
-    cryptorun_platform::settings::parse_duration(text).map(Millis::from)
+fn parse_span(text: &str) -> Result<Millis, InvalidValue> {
+    parse_duration(text).map(Millis::from)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -176,38 +181,46 @@ impl Scenario {
         Self::DayTwo,
     ];
 
-    async fn run(
-        self,
-        arguments: &Arguments,
-        verdicts: &mut Verdicts,
-    ) -> Result<(), ScenarioError> {
+    /// Returns the rows of the fault table that this scenario runs.
+    fn faults(self) -> Vec<Fault> {
+        let is_run = |fault: &Fault| match self {
+            Self::Chaos => fault.measures_effect,
+            Self::Diagnosis => fault.diagnosis.is_some(),
+            Self::Indicators => fault.indicators.is_some(),
+            Self::SoakFaults => fault.alerts.is_some(),
+            _ => false,
+        };
+        faults::table().into_iter().filter(is_run).collect()
+    }
+
+    async fn run(self, arguments: &Arguments) -> Result {
         match self {
-            Self::KilledNodes => killed_nodes::run(arguments, verdicts).await,
-            Self::Overload => overload::run(arguments, verdicts).await,
-            Self::RegionLost => region_lost::run(arguments, verdicts).await,
-            Self::StoppedPrimary => stopped_primary::run(arguments, verdicts).await,
-            Self::IsolatedWrites => isolated_writes::run(arguments, verdicts).await,
-            Self::Diagnosis => diagnosis::run(arguments, verdicts).await,
-            Self::Indicators => indicators::run(arguments, verdicts).await,
-            Self::Unauthenticated => unauthenticated::run(arguments, verdicts).await,
-            Self::BackAndForth => switchovers::run(arguments, verdicts).await,
-            Self::Drain => drain::run(arguments, verdicts).await,
-            Self::Feeds => feeds::run(arguments, verdicts).await,
-            Self::Shares => shares::run(arguments, verdicts).await,
-            Self::Prices => prices::run(arguments, verdicts).await,
-            Self::History => history::run(arguments, verdicts).await,
-            Self::Residency => residency::run(arguments, verdicts).await,
-            Self::Traffic => traffic::run(arguments, verdicts).await,
-            Self::DayTwo => day_two::run(arguments, verdicts).await,
-            Self::Chaos => random_faults::run(arguments, verdicts).await,
-            Self::Operators => operators::run(arguments, verdicts).await,
-            Self::Recorded => recorded::run(arguments, verdicts).await,
-            Self::Soak => soak::run_without_faults(arguments, verdicts).await,
-            Self::SoakFaults => soak::faults::run(arguments, verdicts).await,
-            Self::SoakFailover => soak::failover::run(arguments, verdicts).await,
+            Self::KilledNodes => killed_nodes::run(arguments).await,
+            Self::Overload => overload::run(arguments).await,
+            Self::RegionLost => region_lost::run(arguments).await,
+            Self::StoppedPrimary => stopped_primary::run(arguments).await,
+            Self::IsolatedWrites => isolated_writes::run(arguments).await,
+            Self::Diagnosis => diagnosis::run(arguments, &self.faults()).await,
+            Self::Indicators => indicators::run(arguments, &self.faults()).await,
+            Self::Unauthenticated => unauthenticated::run(arguments).await,
+            Self::BackAndForth => switchovers::run(arguments).await,
+            Self::Drain => drain::run(arguments).await,
+            Self::Feeds => feeds::run(arguments).await,
+            Self::Shares => shares::run(arguments).await,
+            Self::Prices => prices::run(arguments).await,
+            Self::History => history::run(arguments).await,
+            Self::Residency => residency::run(arguments).await,
+            Self::Traffic => traffic::run(arguments).await,
+            Self::DayTwo => day_two::run(arguments).await,
+            Self::Chaos => random_faults::run(arguments, &self.faults()).await,
+            Self::Operators => operators::run(arguments).await,
+            Self::Recorded => recorded::run(arguments).await,
+            Self::Soak => soak::run_without_faults(arguments).await,
+            Self::SoakFaults => soak::faults::run(arguments, &self.faults()).await,
+            Self::SoakFailover => soak::failover::run(arguments).await,
             Self::All => {
                 for one in Self::INCLUDED_IN_ALL {
-                    Box::pin(one.run(arguments, verdicts)).await?;
+                    Box::pin(one.run(arguments)).await?;
                 }
                 Ok(())
             }
@@ -222,39 +235,41 @@ impl Arguments {
     }
 }
 
-fn main() -> ExitCode {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("error: no runtime: {error}");
-            return ExitCode::from(8);
-        }
+    if arguments.list {
+        arguments.scenario.faults().iter().for_each(|fault| println!("{}", fault.name));
+        return ExitCode::SUCCESS;
+    }
+    let Some(shutdown) = listen_for_signals() else { return ExitCode::from(8) };
+    let ended = tokio::select! {
+        ended = arguments.scenario.run(&arguments) => ended,
+        // Cancelling the run drops its labs, which kills their processes.
+        () = shutdown.draining() => fail("stopped by a signal"),
     };
-    runtime.block_on(async {
-        let shutdown = match Shutdown::on_signals() {
-            Ok(shutdown) => shutdown,
-            Err(error) => {
-                eprintln!("error: cannot listen for signals: {error}");
-                return ExitCode::from(8);
-            }
-        };
-        let mut verdicts = Verdicts::default();
-        let ended = tokio::select! {
-            ended = arguments.scenario.run(&arguments, &mut verdicts) => ended,
-            // Cancelling the run drops its labs, which kills their processes.
-            () = shutdown.draining() => Err(ScenarioError::new("stopped by a signal")),
-        };
-        let (passed, failed) = verdicts.count();
-        println!("\n{passed} of {} checks passed", passed + failed);
-        match ended {
-            Err(trouble) => {
-                eprintln!("error: {trouble}");
-                ExitCode::from(8)
-            }
-            Ok(()) if failed == 0 && verdict::has_skipped() => ExitCode::from(77),
-            Ok(()) if failed > 0 || passed == 0 => ExitCode::FAILURE,
-            Ok(()) => ExitCode::SUCCESS,
+    let Tally { passed, failed, has_skipped, .. } = *tally();
+    println!("\n{passed} of {} checks passed", passed + failed);
+    match ended {
+        Err(failure) => {
+            eprintln!("error: {failure}");
+            ExitCode::from(8)
         }
-    })
+        Ok(()) if failed == 0 && has_skipped => ExitCode::from(77),
+        Ok(()) if failed > 0 || passed == 0 => ExitCode::FAILURE,
+        Ok(()) => ExitCode::SUCCESS,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn every_fault_has_its_own_name_and_is_run_by_a_scenario() {
+        let run = Scenario::value_variants().iter().flat_map(|scenario| scenario.faults());
+        let names: BTreeSet<&str> = run.map(|fault| fault.name).collect();
+        assert_eq!(names.len(), faults::table().len());
+    }
 }

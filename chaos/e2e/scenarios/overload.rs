@@ -4,16 +4,17 @@
 //! shares CPU cores with the nodes, so the measured latencies include its own cost.
 
 use crate::Arguments;
-use crate::judge;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World, now, since, sleep_until_elapsed, warm_eu};
+use crate::judge::run_case;
+use crate::verdict::check;
+use crate::world::{LabConfig, World, warm_eu};
 use cryptorun_core::types::time::Millis;
-use cryptorun_lab::demo::layout::CLUSTER;
-use cryptorun_lab::demo::stages::warm_scope;
-use cryptorun_platform::clock::BootTime;
+use cryptorun_lab::demo::CLUSTER;
+use cryptorun_lab::demo::stages::{scope_of, warm_scope};
+use cryptorun_lab::probe::{Result, ensure, now, since, sleep_until_elapsed};
 use cryptorun_platform::https::{HttpsClient, Request};
 use cryptorun_platform::identity::Class;
 use cryptorun_platform::tls::{ClientTls, Expect, Protocol, TlsFiles, TlsStore};
+use futures_util::future::join_all;
 use hyper::Method;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 /// A node's default rate limit per identity. The flood sends ten times as many requests.
 const ALLOWED_PER_SECOND: u32 = 200;
@@ -39,29 +41,25 @@ const MAX_P99_SLOWDOWN: f64 = 2.0;
 /// Latencies are rounded up to this value, because below it their ratio mostly measures timer noise.
 const LATENCY_NOISE_FLOOR: Duration = Duration::from_millis(10);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
-    let config =
-        LabConfig { requests_per_second: Some(ALLOWED_PER_SECOND), ..LabConfig::default() };
+pub async fn run(arguments: &Arguments) -> Result {
+    let config = LabConfig {
+        options: Some(|options| options.requests_per_second = ALLOWED_PER_SECOND),
+        ..LabConfig::default()
+    };
     let duration = if arguments.quick { Millis::secs(10) } else { Millis::secs(30) };
-    let act =
-        async |world: &World, verdicts: &mut Verdicts| case_body(world, duration, verdicts).await;
-    judge::run_case(&config, "overload", arguments, verdicts, act).await
+    let act = async |world: &World| case_body(world, duration).await;
+    run_case(&config, "overload", arguments, act).await
 }
 
-async fn case_body(
-    world: &World,
-    duration: Millis,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+async fn case_body(world: &World, duration: Millis) -> Result {
     let before = world.baseline().await?;
-    let leader = before.status.at.leader.as_ref().map(ToString::to_string).unwrap_or_default();
-    let endpoint = world.site(&leader)?.node_api.to_string();
+    let endpoint = world.leader().await?.node_api.to_string();
     let good = UserClient::new(world, "eve", &endpoint)?;
     let bad = UserClient::new(world, "ben", &endpoint)?;
     // The flood exhausts ben's rate limit, which is checked before the body size, so large bodies need another user.
     let heavy = UserClient::new(world, "ana", &endpoint)?;
 
-    let baseline = good.measure_reads_until(deadline_after(duration)).await?;
+    let baseline = good.measure_p99(duration).await?;
     let status_counts = RefCell::new(BTreeMap::new());
     let finished = Cell::new(false);
     let storm = async {
@@ -69,14 +67,14 @@ async fn case_body(
         let floods = (0..FLOOD_TASKS).map(|_| bad.flood(&status_counts, &finished));
         let endless = (0..ENDLESS_REQUESTS).map(|_| bad.send_endless_request(&finished));
         tokio::join!(
-            futures_util::future::join_all(floods),
-            futures_util::future::join_all(endless),
+            join_all(floods),
+            join_all(endless),
             heavy.send_oversized_bodies(&status_counts, &finished),
         );
         held.len()
     };
     let measured = async {
-        let under_load = good.measure_reads_until(deadline_after(duration)).await;
+        let under_load = good.measure_p99(duration).await;
         finished.set(true);
         under_load
     };
@@ -90,41 +88,25 @@ async fn case_body(
         "{total} requests: {status_counts:?}; {held} idle connections, {ENDLESS_REQUESTS} endless requests"
     );
     let refused = counted(429) > counted(200) && counted(413) > 0;
-    verdicts.check("excess requests and oversized bodies are rejected", refused, &text);
+    check("excess requests and oversized bodies are rejected", refused, &text);
     let failed: u64 =
         status_counts.iter().filter(|(status, _)| **status >= 500).map(|(_, n)| n).sum();
-    verdicts.check("no request gets a 5xx", failed == 0, format!("{failed} of {total}"));
-    let (baseline, under_load) = (baseline.p99(), under_load.p99());
+    check("no request gets a 5xx", failed == 0, format!("{failed} of {total}"));
+
     let ratio = under_load.max(LATENCY_NOISE_FLOOR).as_secs_f64()
         / baseline.max(LATENCY_NOISE_FLOOR).as_secs_f64();
     let text = format!("{baseline:.1?} before, {under_load:.1?} under load, ratio {ratio:.2}");
-    verdicts.check("a well-behaved client's p99 stays within 2x", ratio <= MAX_P99_SLOWDOWN, text);
+    check("a well-behaved client's p99 stays within 2x", ratio <= MAX_P99_SLOWDOWN, text);
 
     let status = world.status().await?;
-    let expired = world.audit_entries_after(before.audit_seq).await?;
-    let expired = expired.iter().filter(|entry| entry.action == "vacant").count();
+    let expired = world.leases_ended_since(&before).await?;
     let same = [warm_scope(), warm_eu()].iter().all(|scope| {
-        let now = cryptorun_lab::demo::stages::scope_of(&status, scope);
+        let now = scope_of(&status, scope);
         now.is_some_and(|now| now.token == before.token(scope) && now.holder.is_some())
     });
     let text = format!("{expired} leases expired in {}", since(before.at));
-    verdicts.check("no lease moves", same && expired == 0, text);
+    check("no lease moves", same && expired == 0, text);
     Ok(())
-}
-
-fn deadline_after(duration: Millis) -> BootTime {
-    now() + duration.to_duration()
-}
-
-#[derive(Default)]
-struct Latencies(Vec<Duration>);
-
-impl Latencies {
-    fn p99(&self) -> Duration {
-        let mut all = self.0.clone();
-        all.sort_unstable();
-        all.get(all.len() * 99 / 100).copied().unwrap_or_default()
-    }
 }
 
 /// A user with a dedicated connection pool.
@@ -135,7 +117,7 @@ struct UserClient {
 }
 
 impl UserClient {
-    fn new(world: &World, name: &str, endpoint: &str) -> Result<Self, ScenarioError> {
+    fn new(world: &World, name: &str, endpoint: &str) -> Result<Self> {
         let store = TlsStore::load(TlsFiles::in_folder(&world.lab.identity_folder(name)))?;
         let nodes = Expect::any_of(CLUSTER, &[Class::Node]);
         Ok(Self {
@@ -145,25 +127,23 @@ impl UserClient {
         })
     }
 
-    /// Sends linearizable reads until `end`, within the rate limit. Returns their latencies.
-    async fn measure_reads_until(&self, end: BootTime) -> Result<Latencies, ScenarioError> {
-        let mut latencies = Latencies::default();
+    /// Sends linearizable reads for `span`, within the rate limit. Returns their p99 latency.
+    async fn measure_p99(&self, span: Millis) -> Result<Duration> {
+        let (end, mut latencies) = (now() + span.to_duration(), Vec::new());
         while now() < end {
             let begun = now();
-            let response = self
-                .client
-                .send(&self.endpoint, Request::get("/v1/status"), REQUEST_TIMEOUT)
-                .await?;
-            if response.status != 200 {
-                let (status, body) = (response.status, String::from_utf8_lossy(&response.body));
-                return Err(ScenarioError::new(format!(
-                    "a well-behaved client got status {status}: {body}"
-                )));
-            }
-            latencies.0.push(now() - begun);
+            let request = Request::get("/v1/status");
+            let response = self.client.send(&self.endpoint, request, REQUEST_TIMEOUT).await?;
+            let (status, body) = (response.status, String::from_utf8_lossy(&response.body));
+            ensure(
+                status == 200,
+                format_args!("a well-behaved client got status {status}: {body}"),
+            )?;
+            latencies.push(now() - begun);
             sleep_until_elapsed(begun, Millis(READ_INTERVAL.as_millis() as u64)).await;
         }
-        Ok(latencies)
+        latencies.sort_unstable();
+        Ok(latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default())
     }
 
     async fn send_and_count(&self, request: Request, status_counts: &RefCell<BTreeMap<u16, u64>>) {
@@ -179,7 +159,7 @@ impl UserClient {
             let begun = now();
             let request = Request::json(Method::POST, "/v1/promotions", body.as_slice());
             self.send_and_count(request, status_counts).await;
-            tokio::time::sleep(FLOOD_INTERVAL.saturating_sub(now() - begun)).await;
+            sleep(FLOOD_INTERVAL.saturating_sub(now() - begun)).await;
         }
     }
 
@@ -192,7 +172,7 @@ impl UserClient {
         while !finished.get() {
             let request = Request::json(Method::POST, "/v1/promotions", body.clone());
             self.send_and_count(request, status_counts).await;
-            tokio::time::sleep(OVERSIZED_BODY_INTERVAL).await;
+            sleep(OVERSIZED_BODY_INTERVAL).await;
         }
     }
 
@@ -210,7 +190,7 @@ impl UserClient {
         let begun = stream.write_all(b"GET /v1/status HTTP/1.1\r\nhost: x\r\nx-slow: ").await;
         let mut open = begun.is_ok() && stream.flush().await.is_ok();
         while open && !finished.get() {
-            tokio::time::sleep(HEADER_BYTE_INTERVAL).await;
+            sleep(HEADER_BYTE_INTERVAL).await;
             open = stream.write_all(b"a").await.is_ok() && stream.flush().await.is_ok();
         }
     }

@@ -2,13 +2,13 @@
 //! marked as stale with a reason.
 
 use crate::Arguments;
-use crate::judge;
-use crate::venue::Venue;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World, now, since};
+use crate::judge::run_case;
+use crate::verdict::{check, ok_or_fail};
+use crate::world::{LabConfig, World};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::HotQuote;
-use cryptorun_lab::demo::layout::REGIONS;
+use cryptorun_lab::demo::REGIONS;
+use cryptorun_lab::probe::{OrFail, Result, ensure, fail, now, since, wait_for};
 use cryptorun_lab::protocol::VenueFault;
 use cryptorun_platform::clock::{Clock, SystemClock};
 
@@ -21,62 +21,37 @@ const STALE_AGE: Millis = Millis::secs(62);
 /// Long enough for every region to detect that a venue is silent.
 const STALL_DURATION: Millis = Millis::secs(45);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+pub async fn run(arguments: &Arguments) -> Result {
     let config = LabConfig { feeds: true, all_venues: true, ..LabConfig::default() };
-    judge::run_case(&config, NAME, arguments, verdicts, case_body).await
+    run_case(&config, NAME, arguments, case_body).await
 }
 
-async fn case_body(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
-    let venue = Venue::of(world)?;
-    let local_client = |of: &str| Some(format!("{READER_REGION}/{of}"));
-    let is_from_own_feed = |first: &HotQuote| !first.stale && quote_source(first) == "feed";
-    let first =
-        expect_quote(world, "the region's own feed", QUOTES_PATH, verdicts, is_from_own_feed).await;
+async fn case_body(world: &World) -> Result {
+    let (venue, local_client) = (&world.venue, |of: &str| format!("{READER_REGION}/{of}"));
+    let is_from_own_feed = |quote: &HotQuote| !quote.stale && quote_source(quote) == "feed";
+    let is_stale = |quote: &HotQuote| quote.stale;
+    let first = expect_quote(world, "the region's own feed", QUOTES_PATH, is_from_own_feed).await;
 
-    let bad_checksums =
-        VenueFault::CorruptChecksum { frames: u32::MAX, client: local_client("kraken") };
-    venue.inject_fault(&bad_checksums).await?;
-    let (of_kraken, old) = (format!("{QUOTES_PATH}&venue=kraken"), |first: &HotQuote| first.stale);
-    expect_quote(world, "a stale mark on a price with a bad checksum", &of_kraken, verdicts, old)
-        .await;
+    let client = Some(local_client("kraken"));
+    venue.inject_fault(&VenueFault::CorruptChecksum { frames: u32::MAX, client }).await?;
+    let of_kraken = format!("{QUOTES_PATH}&venue=kraken");
+    expect_quote(world, "a stale mark on a price with a bad checksum", &of_kraken, is_stale).await;
 
     let silent = first.map(|first| first.venue).unwrap_or_default();
-    venue
-        .inject_fault(&VenueFault::Stall { ms: STALL_DURATION.0, client: local_client(&silent) })
-        .await?;
-    let another = |first: &HotQuote| is_from_own_feed(first) && first.venue != silent;
-    expect_quote(
-        world,
-        "the next venue's price when one venue is silent",
-        QUOTES_PATH,
-        verdicts,
-        another,
-    )
-    .await;
+    venue.stall(Some(&local_client(&silent)), STALL_DURATION).await?;
+    let is_next = |quote: &HotQuote| is_from_own_feed(quote) && quote.venue != silent;
+    let expected = "the next venue's price when one venue is silent";
+    expect_quote(world, expected, QUOTES_PATH, is_next).await;
 
-    let stalled_client = Some(READER_REGION.to_owned());
-    venue.inject_fault(&VenueFault::Stall { ms: STALL_DURATION.0, client: stalled_client }).await?;
-    let others = |first: &HotQuote| !first.stale && REGIONS.contains(&quote_source(first));
-    expect_quote(
-        world,
-        "another region's price when all local feeds are silent",
-        QUOTES_PATH,
-        verdicts,
-        others,
-    )
-    .await;
+    venue.stall(Some(READER_REGION), STALL_DURATION).await?;
+    let is_relayed = |quote: &HotQuote| !quote.stale && REGIONS.contains(&quote_source(quote));
+    let expected = "another region's price when all local feeds are silent";
+    expect_quote(world, expected, QUOTES_PATH, is_relayed).await;
 
-    venue.inject_fault(&VenueFault::Stall { ms: STALE_AGE.0, client: None }).await?;
-    expect_quote(
-        world,
-        "the last price, marked stale, when all feeds are silent",
-        QUOTES_PATH,
-        verdicts,
-        old,
-    )
-    .await;
-    expect_quote(world, "the region's own feed again", QUOTES_PATH, verdicts, is_from_own_feed)
-        .await;
+    venue.stall(None, STALE_AGE).await?;
+    let expected = "the last price, marked stale, when all feeds are silent";
+    expect_quote(world, expected, QUOTES_PATH, is_stale).await;
+    expect_quote(world, "the region's own feed again", QUOTES_PATH, is_from_own_feed).await;
     Ok(())
 }
 
@@ -90,40 +65,25 @@ async fn expect_quote(
     world: &World,
     description: &str,
     path: &str,
-    verdicts: &mut Verdicts,
     wanted: impl Fn(&HotQuote) -> bool,
 ) -> Option<HotQuote> {
     let begun = now();
-    let found = world.wait_for(description, QUOTE_TIMEOUT, async |world| {
-        let worker = world.site(READER_REGION).map_err(|error| error.to_string())?;
-        let worker = worker.worker_api.to_string();
-        let quotes: Vec<HotQuote> = world.ana().get_from_worker(&worker, path).await?;
-        let first = quotes.into_iter().next().ok_or("no price at all")?;
+    let found = wait_for(description, QUOTE_TIMEOUT, async || {
+        let quotes: Vec<HotQuote> = world.get(world.site(READER_REGION)?, path).await?;
+        let first = quotes.into_iter().next().or_fail("no price at all")?;
         let at = first.best.as_ref().and_then(|best| best.at);
         let age = at.map(|at| SystemClock.wall().since(at));
         if first.stale != first.why.is_some()
             || (!first.stale && age.is_none_or(|age| age > STALE_AGE))
         {
-            return Ok(Some(Err(first)));
+            return Ok(fail(format!("a quote that misreports its staleness: {first:?}")));
         }
-        if wanted(&first) { Ok(Some(Ok(first))) } else { Err(format!("{first:?}")) }
+        ensure(wanted(&first), format!("{first:?}")).map(|()| Ok(first))
     });
-    let found = found.await;
-    let (holds, text) = match &found {
-        Ok(Ok(first)) => {
-            let reason =
-                first.why.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
-            let text = format!(
-                "{} via {} after {}{reason}",
-                first.venue,
-                quote_source(first),
-                since(begun)
-            );
-            (true, text)
-        }
-        Ok(Err(first)) => (false, format!("a quote that misreports its staleness: {first:?}")),
-        Err(error) => (false, error.to_string()),
-    };
-    verdicts.check(&format!("readers get {description}"), holds, text);
-    found.ok()?.ok()
+    let name = format!("readers get {description}");
+    let first = ok_or_fail(&name, found.await.flatten())?;
+    let reason = first.why.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let (venue, source) = (&first.venue, quote_source(&first));
+    check(&name, true, format!("{venue} via {source} after {}{reason}", since(begun)));
+    Some(first)
 }

@@ -1,8 +1,9 @@
 //! A client that reads candles from one worker, and trusts the authority that the worker reports.
 
-use crate::world::{ScenarioError, World};
+use crate::world::World;
 use cryptorun_core::wire::{CandleRow, Candles};
-use cryptorun_lab::demo::layout::CLUSTER;
+use cryptorun_lab::demo::CLUSTER;
+use cryptorun_lab::probe::{Result, fail};
 use cryptorun_platform::https::{HttpsClient, Request};
 use cryptorun_platform::identity::Class;
 use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
@@ -17,34 +18,29 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn new(world: &World, region: &str) -> Result<Self, ScenarioError> {
+    pub fn new(world: &World, region: &str) -> Result<Self> {
         Self::with_identity(world, region, "ana")
     }
 
     /// Creates a reader with the certificate of `identity`, which determines the region that the reader belongs to.
-    pub fn with_identity(
-        world: &World,
-        region: &str,
-        identity: &str,
-    ) -> Result<Self, ScenarioError> {
+    pub fn with_identity(world: &World, region: &str, identity: &str) -> Result<Self> {
         let tls = TlsStore::load(TlsFiles::in_folder(&world.lab.identity_folder(identity)))?;
         let client = HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[Class::Worker]));
         Ok(Self { client, endpoint: world.site(region)?.worker_api.to_string() })
     }
 
-    pub async fn candles(&self) -> Result<Candles, String> {
+    pub async fn candles(&self) -> Result<Candles> {
         self.latest("BTC/USD", 1).await
     }
 
     /// Returns the latest `count` candles, oldest first.
-    pub async fn rows(&self, symbol: &str, count: usize) -> Result<Vec<CandleRow>, String> {
+    pub async fn rows(&self, symbol: &str, count: usize) -> Result<Vec<CandleRow>> {
         Ok(self.latest(symbol, count).await?.rows)
     }
 
-    async fn latest(&self, symbol: &str, count: usize) -> Result<Candles, String> {
+    async fn latest(&self, symbol: &str, count: usize) -> Result<Candles> {
         let request = Request::get(format!("/v1/warm/candles?symbol={symbol}&limit={count}"));
-        let response = self.client.send(&self.endpoint, request, REQUEST_TIMEOUT).await;
-        let response = response.map_err(|error| error.to_string())?;
-        serde_json::from_slice(&response.body).map_err(|_| format!("status {}", response.status))
+        let response = self.client.send(&self.endpoint, request, REQUEST_TIMEOUT).await?;
+        serde_json::from_slice(&response.body).or(fail(format!("status {}", response.status)))
     }
 }

@@ -9,22 +9,22 @@ mod replay;
 use crate::Arguments;
 use crate::soak::use_production_options;
 use crate::soak::watch::Watch;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World};
+use crate::verdict::{begin_case, check, ok_or_fail};
+use crate::world::{LabConfig, World, launch};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotFeed, HotStream};
 use cryptorun_lab::demo::Lab;
+use cryptorun_lab::probe::{OrFail, Result, fail, wait_for};
 use cryptorun_lab::protocol::Exchange::{Binance, Coinbase, Kraken, Okx};
 use recording::{Recording, Samples};
 use replay::Replay;
 use std::collections::BTreeSet;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::fs;
 
 /// The number of checksums and of trades in a recording, according to its README.
 type ExpectedCounts = (u64, u64);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+pub async fn run(arguments: &Arguments) -> Result {
     let samples = Samples(&arguments.samples);
     let deep = vec![
         (samples.kraken_deep()?, (4_269, 0)),
@@ -41,8 +41,8 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), S
         [("recorded deep", 1_000, deep), ("recorded shallow", 10, shallow)]
     {
         if arguments.selects(name) {
-            verdicts.case(name);
-            replay_in_lab(arguments, name, depth, recordings, verdicts).await?;
+            begin_case(name);
+            replay_in_lab(arguments, name, depth, recordings).await?;
         }
     }
     Ok(())
@@ -53,36 +53,30 @@ async fn replay_in_lab(
     name: &str,
     depth: u32,
     recordings: Vec<(Recording, ExpectedCounts)>,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+) -> Result {
     let (recordings, expected): (Vec<Recording>, Vec<ExpectedCounts>) =
         recordings.into_iter().unzip();
     let (replay, _servers) = Replay::serve(recordings).await?;
-    let followed = Arc::clone(&replay);
-    let equip = Rc::new(move |lab: &mut Lab| configure_workers(lab, &followed, depth));
+    let setup = |lab: &Lab| configure_workers(lab, &replay, depth);
     let config = LabConfig {
         options: Some(use_production_options),
-        setup: Some(equip),
+        setup: Some(&setup),
         ..LabConfig::default()
     };
-    let world = World::start(arguments, name, &config).await?;
-    let result = async {
-        let mut watch = Watch::without_alerts(&world).await?;
+    launch(&config, name, arguments, async |world| {
+        let mut watch = Watch::begin(world, None).await?;
         watch.sample_for(Millis(replay.time_left().0 + 2_000)).await;
-        watch.check_no_alarms(verdicts);
+        watch.check_no_alarms();
         for (recording, counts) in replay.recordings.iter().zip(expected) {
-            check_recording(&world, &replay, recording, counts, verdicts).await?;
+            check_recording(world, &replay, recording, counts).await?;
         }
-        Ok::<_, ScenarioError>(())
-    };
-    let result = result.await;
-    verdicts.ok_or_fail("the case completes", result);
-    world.stop(verdicts).await;
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 /// Configures every worker to connect to the replay server and to subscribe to the recorded pairs.
-fn configure_workers(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), ScenarioError> {
+fn configure_workers(lab: &Lab, replay: &Replay, depth: u32) -> Result {
     let symbols = |it: &Recording| it.symbols.clone();
     let all: BTreeSet<String> = replay.recordings.iter().flat_map(symbols).collect();
     let venues: Vec<&str> = replay.recordings.iter().map(|it| it.exchange.name()).collect();
@@ -91,7 +85,7 @@ fn configure_workers(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), Scena
         Vec::from_iter(all).join(", "),
         venues.join(", ")
     );
-    let of_kraken = replay.recordings[0].symbols.first().ok_or(ScenarioError::new("no pair"))?;
+    let of_kraken = replay.recordings[0].symbols.first().or_fail("no pair")?;
     for site in &lab.sites {
         let mut text = String::from("venues:\n");
         for exchange in replay.recordings.iter().map(|it| it.exchange) {
@@ -106,11 +100,10 @@ fn configure_workers(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), Scena
             text += &format!("  warm/eu: {{ symbols: [{of_kraken}], residency: eu-west-1 }}\n");
         }
         lab.sites.iter().for_each(|it| text += &format!("  hot/{}: {{}}\n", it.name));
-        let path = lab.folder.join(format!("{}.yaml", site.worker_process_name()));
-        let file = std::fs::read_to_string(&path)?;
-        let (head, _) =
-            file.split_once("venues:\n").ok_or(ScenarioError::new("the file has no venues"))?;
-        std::fs::write(path, format!("{head}{text}"))?;
+        let path = lab.config_file(&site.worker_process_name());
+        let file = fs::read_to_string(&path)?;
+        let (head, _) = file.split_once("venues:\n").or_fail("the file has no venues")?;
+        fs::write(path, format!("{head}{text}"))?;
     }
     Ok(())
 }
@@ -120,36 +113,28 @@ async fn check_recording(
     replay: &Replay,
     recording: &Recording,
     (checksums, trades): ExpectedCounts,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+) -> Result {
     let (exchange, venue) = (recording.exchange, recording.exchange.name());
-    let regions = world.ana().regions().await.map_err(ScenarioError::new)?;
+    let regions = world.ana().regions().await?;
     for site in &world.lab.sites {
-        let worker = site.worker_api.to_string();
-        let report = regions
-            .iter()
-            .find(|it| it.region.as_str() == site.name)
-            .and_then(|it| it.report.as_ref());
+        let region = regions.iter().find(|it| it.region.as_str() == site.name);
         let reported =
-            report.and_then(|it| it.feeds.get(venue)).ok_or(ScenarioError::new("no report"))?;
+            region.and_then(|it| it.report.as_ref()?.feeds.get(venue)).or_fail("no report")?;
         // A worker resubscribes to a quiet book, which replays the book's frames. Subtract those repeats.
-        let counted = async |world: &World| {
+        let counted = async || {
             let repeated = replay.repeated_checksums(site.name, exchange);
-            let feeds: Vec<HotFeed> = world.ana().get_from_worker(&worker, "/v1/hot/feeds").await?;
-            let feed = feeds.into_iter().find(|it| it.venue == venue).ok_or("no such feed")?;
+            let feeds: Vec<HotFeed> = world.get(site, "/v1/hot/feeds").await?;
+            let feed = feeds.into_iter().find(|it| it.venue == venue).or_fail("no such feed")?;
             match feed.checksums_passed.checked_sub(repeated) {
-                Some(passed) if passed == checksums => Ok(Some((passed, feed.checksums_failed))),
-                _ => Err(format!("{} passed, {repeated} repeated", feed.checksums_passed)),
+                Some(passed) if passed == checksums => Ok((passed, feed.checksums_failed)),
+                _ => fail(format!("{} passed, {repeated} repeated", feed.checksums_passed)),
             }
         };
-        let counted =
-            world.wait_for(&format!("{checksums} checksums"), Millis::secs(10), counted).await;
+        let counted = wait_for(&format!("{checksums} checksums"), Millis::secs(10), counted).await;
         let name = format!("{venue} in {}", site.name);
-        let Some((passed, failed)) = verdicts.ok_or_fail(&name, counted) else { continue };
-        let streams =
-            world.ana().get_from_worker::<Vec<HotStream>>(&worker, "/v1/hot/streams").await;
-        let streams =
-            streams.map_err(ScenarioError::new)?.into_iter().filter(|it| it.venue == venue);
+        let Some((passed, failed)) = ok_or_fail(&name, counted) else { continue };
+        let streams: Vec<HotStream> = world.get(site, "/v1/hot/streams").await?;
+        let streams = streams.into_iter().filter(|it| it.venue == venue);
         let (stored, missing) = streams
             .fold((0, 0), |(all, missing), it| (all + it.trades, missing + it.missing.len()));
         let faults = failed + reported.gaps + reported.quarantined + missing as u64;
@@ -161,7 +146,7 @@ async fn check_recording(
             "{proof}, {stored} of {trades} trades; {failed} bad checksums, {} gaps, {} unreadable frames",
             reported.gaps, reported.quarantined
         );
-        verdicts.check(&name, stored == trades && faults == 0, evidence);
+        check(&name, stored == trades && faults == 0, evidence);
     }
     Ok(())
 }

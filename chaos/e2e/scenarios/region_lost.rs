@@ -7,28 +7,24 @@
 //! emergency threshold, as an approval after six minutes does with real times.
 
 use crate::Arguments;
-use crate::judge;
-use crate::verdict::Verdicts;
-use crate::world::{
-    LabConfig, RECOVERY_TIMEOUT, ScenarioError, World, now, since, sleep_until_elapsed,
-};
-use cryptorun_core::model::promotion::{Outcome, State};
+use crate::judge::run_case;
+use crate::verdict::{check, check_ok, note, ok_or_fail};
+use crate::world::{LabConfig, World, is_done};
+use cryptorun_core::model::promotion::State;
 use cryptorun_core::types::time::Millis;
-use cryptorun_core::wire::PromotionStatus;
-use cryptorun_lab::demo::layout::REGIONS;
-use cryptorun_lab::demo::stages::{scope_of, warm_scope};
+use cryptorun_lab::demo::REGIONS;
+use cryptorun_lab::demo::stages::{diagnostics, holder_of, warm_scope};
+use cryptorun_lab::probe::{OrFail, Result, now, since, sleep_until_elapsed, wait_for};
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::BootTime;
 use std::cell::Cell;
-use std::time::Duration;
 
 const LOST_REGION: &str = REGIONS[0];
 const MAX_FAILOVER_TIME: Millis = Millis::secs(10);
-const EXPLAIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The time allowed from detection until `explain` names a command: one report and one polling interval.
 const MAX_EXPLAIN_DELAY: Millis = Millis::secs(3);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+pub async fn run(arguments: &Arguments) -> Result {
     let seconds: &[u64] = match (arguments.real_times, arguments.quick) {
         (true, _) => &[0, 120, 180, 360],
         (false, true) => &[0, 10, 40],
@@ -47,24 +43,19 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), S
             late => format!("region-lost approved-after-{late}s"),
         };
         let delay = Millis::secs(*seconds);
-        let act =
-            async |world: &World, verdicts: &mut Verdicts| case_body(world, delay, verdicts).await;
-        judge::run_case(&config, &name, arguments, verdicts, act).await?;
+        let act = async |world: &World| case_body(world, delay).await;
+        run_case(&config, &name, arguments, act).await?;
     }
     Ok(())
 }
 
-async fn case_body(
-    world: &World,
-    delay: Millis,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+async fn case_body(world: &World, delay: Millis) -> Result {
     let before = world.baseline().await?;
     let lost_at = now();
-    world.lab.supervisor.kill(LOST_REGION, KillSignal::Kill, true)?;
+    world.keep_down(LOST_REGION, KillSignal::Kill)?;
     let finished = Cell::new(false);
     let (explained, moved) = tokio::join!(poll_explain(world, lost_at, &finished), async {
-        let moved = approve_failover(world, lost_at, delay, verdicts).await;
+        let moved = approve_failover(world, lost_at, delay).await;
         finished.set(true);
         moved
     });
@@ -87,102 +78,56 @@ async fn case_body(
     let timely =
         first.is_some_and(|first| first.0 / 1000 <= (detection.0 + MAX_EXPLAIN_DELAY.0) / 1000);
     let holds = timely && explained.gaps.is_empty();
-    verdicts.check("explain names an allowed command once the loss is detected", holds, text);
+    check("explain names an allowed command once the loss is detected", holds, text);
     moved?;
 
-    world.lab.supervisor.start_again(LOST_REGION)?;
-    let back = crate::world::Baseline { at: now(), ..before };
-    let recovery_time = world.wait_until_healthy(&back, RECOVERY_TIMEOUT).await;
-    if let Some(recovery_time) =
-        verdicts.ok_or_fail("the lost region catches up within 60 s", recovery_time)
-    {
-        verdicts.check("the lost region catches up within 60 s", true, recovery_time);
-    }
+    world.heal()?;
+    check_ok("the lost region catches up within 60 s", world.wait_for_recovery(before).await);
     Ok(())
 }
 
-async fn approve_failover(
-    world: &World,
-    lost_at: BootTime,
-    delay: Millis,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+async fn approve_failover(world: &World, lost_at: BootTime, delay: Millis) -> Result {
     let timeout = Millis(world.options.detection().0 + 60_000);
-    let request = world
-        .wait_for("the controller's failover request", timeout, async |world| {
-            Ok(waiting_promotions(world).await?.into_iter().next())
-        })
-        .await;
-    let Some(request) = verdicts.ok_or_fail("the controller requests a failover", request) else {
-        return Err(ScenarioError::new("nothing to approve"));
-    };
-    let (mut id, mut to) = (request.promotion.id, request.promotion.to.to_string());
-    let text = format!("{id} {} to {to} after {}", request.promotion.kind, since(lost_at));
-    verdicts.check("the controller requests a failover", true, text);
+    let request = world.wait_for_request(timeout, |it| it.scope == warm_scope()).await;
+    let request =
+        ok_or_fail("the controller requests a failover", request).or_fail("nothing to approve")?;
+    let (mut id, mut to) = (request.id, request.to.to_string());
+    let text = format!("{id} {} to {to} after {}", request.kind, since(lost_at));
+    check("the controller requests a failover", true, text);
     world.approve(&world.users.ben, id).await?;
     sleep_until_elapsed(lost_at, delay).await;
     // If the facts changed, a new request has replaced the first one, without its approvals.
-    if let Some(other) = newest_waiting_promotion(world).await?
-        && other.promotion.id != id
+    let all = world.promotions().await?.into_iter();
+    let waiting = all.filter(|it| it.state == State::Waiting && it.scope == warm_scope());
+    if let Some(other) = waiting.max_by_key(|it| it.id)
+        && other.id != id
     {
-        (id, to) = (other.promotion.id, other.promotion.to.to_string());
-        verdicts.note(format!("now {id} {} to {to}", other.promotion.kind));
+        (id, to) = (other.id, other.to.to_string());
+        note(format!("now {id} {} to {to}", other.kind));
     }
-    if !world.promotion(id).await?.promotion.approvals.contains_key(&"ben".into()) {
-        verdicts.note("the first approval has to be given again");
+    if !world.promotion(id).await?.approvals.contains_key(&"ben".into()) {
+        note("the first approval has to be given again");
         world.approve(&world.users.ben, id).await?;
     }
     let second = now();
     let output = world.approve(&world.users.eve, id).await?;
-    verdicts.note(format!(
-        "second approval {} after the loss: exit {}",
-        since(lost_at),
-        output.code
-    ));
-    let holder = world
-        .wait_for("a new holder", Millis::secs(60), async |world| {
-            let status = world.ana().status().await?;
-            let scope = scope_of(&status, &warm_scope()).ok_or("no scope")?;
-            match &scope.holder {
-                Some(holder) if holder.as_str() != LOST_REGION => Ok(Some(holder.to_string())),
-                _ => Err(format!(
-                    "{} {}: {}{}",
-                    scope.scope, scope.phase, output.stdout, output.stderr
-                )),
-            }
-        })
-        .await;
-    if let Some(holder) =
-        verdicts.ok_or_fail("the scope moves within 10 s of the second approval", holder)
-    {
+    note(format!("second approval {} after the loss: exit {}", since(lost_at), output.code));
+    let holder = wait_for("a new holder", Millis::secs(60), async || {
+        let status = world.ana().status().await?;
+        let holder = holder_of(&status, &warm_scope()).filter(|holder| *holder != LOST_REGION);
+        holder.map(str::to_owned).or_fail(format!("{}; {output}", diagnostics(&status)))
+    })
+    .await;
+    if let Some(holder) = ok_or_fail("the scope moves within 10 s of the second approval", holder) {
         let took = since(second);
         let holds = took <= MAX_FAILOVER_TIME && holder == to;
         let text = format!("{holder} holds the scope {took} after the second approval");
-        verdicts.check("the scope moves within 10 s of the second approval", holds, text);
+        check("the scope moves within 10 s of the second approval", holds, text);
     }
-    let ended = world.wait_for_promotion_end(id, Millis::secs(120)).await?;
-    let p = &ended.promotion;
-    let done = p.state == State::Ended(Outcome::Done);
+    let p = world.wait_for_promotion_end(id, Millis::secs(120)).await?;
     let text = format!("{id} {} {:?}, loss {}", p.kind, p.state, p.loss);
-    verdicts.check("the promotion completes", done, text);
+    check("the promotion completes", is_done(&p), text);
     Ok(())
-}
-
-async fn waiting_promotions(world: &World) -> Result<Vec<PromotionStatus>, String> {
-    let all = world.ana().promotions().await?;
-    let is = |p: &PromotionStatus| {
-        p.promotion.state == State::Waiting && p.promotion.scope == warm_scope()
-    };
-    Ok(all.into_iter().filter(is).collect())
-}
-
-async fn newest_waiting_promotion(world: &World) -> Result<Option<PromotionStatus>, ScenarioError> {
-    let all = world
-        .wait_for("the requests", Millis::secs(20), async |world| {
-            waiting_promotions(world).await.map(Some)
-        })
-        .await?;
-    Ok(all.into_iter().max_by_key(|p| p.promotion.id))
 }
 
 #[derive(Default)]
@@ -199,18 +144,12 @@ struct ExplainSamples {
 /// Calls `explain` every second for both surviving regions, until `finished` is set.
 async fn poll_explain(world: &World, lost_at: BootTime, finished: &Cell<bool>) -> ExplainSamples {
     let mut found = ExplainSamples::default();
-    let mut poll = 0;
-    loop {
-        poll += 1;
-        sleep_until_elapsed(
-            lost_at,
-            Millis(poll * u64::try_from(EXPLAIN_INTERVAL.as_millis()).unwrap_or(1000)),
-        )
-        .await;
+    for second in 1.. {
+        sleep_until_elapsed(lost_at, Millis::secs(second)).await;
         // Check before calling `explain`, because a running promotion may finish during the call.
         if finished.get() || is_promotion_running(world).await {
             if finished.get() {
-                return found;
+                break;
             }
             found.running_after = found.running_after.or(Some(since(lost_at)));
             continue; // The failover is approved and running.
@@ -242,9 +181,10 @@ async fn poll_explain(world: &World, lost_at: BootTime, finished: &Cell<bool>) -
             found.gaps.push(format!("at {at} {}", reasons.join(", ")));
         }
     }
+    found
 }
 
 async fn is_promotion_running(world: &World) -> bool {
-    let all = world.ana().promotions().await.unwrap_or_default();
-    all.iter().any(|p| p.promotion.scope == warm_scope() && p.promotion.state == State::Running)
+    let all = world.try_promotions().await.unwrap_or_default();
+    all.iter().any(|p| p.scope == warm_scope() && p.state == State::Running)
 }

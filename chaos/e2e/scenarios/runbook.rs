@@ -7,15 +7,18 @@
 //! exit 6` sets the expected exit code (default 0). The lines below a command must appear in its output, in order; `…`
 //! matches any text.
 
-use crate::verdict::Verdicts;
-use crate::world::{ScenarioError, World, now, since};
-use cryptorun_lab::demo::layout::{CLUSTER, REGIONS, Site, TRUST_DOMAIN, USERS};
-use cryptorun_lab::protocol::{KillSignal, ProcessState, ProcessStatus};
+use crate::verdict::check;
+use crate::world::World;
+use cryptorun_lab::demo::layout::{TRUST_DOMAIN, USERS};
+use cryptorun_lab::demo::{CLUSTER, REGIONS, Site};
+use cryptorun_lab::probe::{OrFail, Result, ensure, fail, now, since};
+use cryptorun_lab::protocol::{KillSignal, ProcessState};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// The time limit for one command, including any waiting that it does.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(150);
@@ -23,10 +26,12 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(150);
 const UNIT_TIMEOUT: Duration = Duration::from_secs(20);
 const WILDCARD: char = '…';
 
-/// A section of a runbook.
-pub struct Runbook {
-    name: String,
-    console_blocks: Vec<Block>,
+/// A runbook, with the lab and the shell variables to run its commands with.
+pub struct Runbook<'a> {
+    world: &'a World,
+    name: &'a str,
+    text: &'a str,
+    variables: BTreeMap<&'a str, String>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -53,48 +58,52 @@ struct Command {
     expected_output: Vec<String>,
 }
 
-impl Runbook {
-    /// Parses the commands between the `##` heading and the next `##` heading.
-    pub fn section(name: &str, text: &str, heading: &str) -> Result<Self, ScenarioError> {
-        let whole = format!("\n{text}");
-        let begin = format!("\n## {heading}\n");
-        let from = whole
-            .find(&begin)
-            .ok_or_else(|| ScenarioError::new(format!("{name} has no section '{heading}'")))?;
-        let rest = &whole[from + begin.len()..];
-        let section = rest.find("\n## ").map_or(rest, |end| &rest[..end]);
-        let name = format!("{name}, {heading}");
-        let console_blocks = parse_blocks(section)
-            .map_err(|error| ScenarioError::new(format!("{name}: {error}")))?;
-        Ok(Self { name, console_blocks })
+impl<'a> Runbook<'a> {
+    pub fn new(world: &'a World, name: &'a str, text: &'a str) -> Self {
+        Self { world, name, text, variables: BTreeMap::new() }
     }
 
-    /// Runs all commands. The first unexpected exit code or output fails the check and stops the section.
-    pub async fn follow(
-        &self,
-        world: &World,
-        variables: &BTreeMap<&str, String>,
-        verdicts: &mut Verdicts,
-    ) -> Result<(), ScenarioError> {
-        let mut executed = 0;
-        let begun = now();
-        for block in &self.console_blocks {
-            for shell in shells_for(world, block, variables)? {
-                for command in &block.commands {
-                    shell.run(command).await.inspect_err(|error| {
-                        verdicts.check(&self.name, false, format!("$ {}: {error}", command.text));
-                    })?;
-                    executed += 1;
+    pub fn with(mut self, variable: &'a str, value: impl ToString) -> Self {
+        self.variables.insert(variable, value.to_string());
+        self
+    }
+
+    /// Sets a variable to a path, which is resolved against the lab's folder.
+    pub fn with_path(self, variable: &'a str, path: impl AsRef<Path>) -> Self {
+        let path = self.world.lab.folder.join(path);
+        self.with(variable, path.display())
+    }
+
+    /// Runs all commands under the headings. The first unexpected exit code or output fails the check and returns.
+    pub async fn follow(&self, headings: &[&str]) -> Result {
+        for heading in headings {
+            let (name, begun, mut executed) = (format!("{}, {heading}", self.name), now(), 0);
+            let blocks = parse_section(self.text, heading);
+            for block in blocks.or_else(|failure| fail(format!("{name}: {failure}")))? {
+                for shell in shells_for(self.world, &block, &self.variables)? {
+                    for command in &block.commands {
+                        shell.run(command).await.inspect_err(|error| {
+                            check(&name, false, format!("$ {}: {error}", command.text));
+                        })?;
+                        executed += 1;
+                    }
                 }
             }
+            let text = format!("{executed} commands behaved as documented, in {}", since(begun));
+            check(&name, executed > 0, text);
         }
-        let text = format!("{executed} commands behaved as documented, in {}", since(begun));
-        verdicts.check(&self.name, executed > 0, text);
         Ok(())
     }
 }
 
-fn parse_blocks(section: &str) -> Result<Vec<Block>, String> {
+/// Parses the commands between the `##` heading and the next `##` heading.
+fn parse_section(text: &str, heading: &str) -> Result<Vec<Block>> {
+    let whole = format!("\n{text}");
+    let (_, rest) = whole.split_once(&format!("\n## {heading}\n")).or_fail("no such section")?;
+    parse_blocks(rest.split_once("\n## ").map_or(rest, |(section, _)| section))
+}
+
+fn parse_blocks(section: &str) -> Result<Vec<Block>> {
     let mut blocks = Vec::new();
     let mut lines = section.lines();
     while let Some(line) = lines.next() {
@@ -104,7 +113,7 @@ fn parse_blocks(section: &str) -> Result<Vec<Block>, String> {
             match (line.trim().strip_prefix("$ "), block.commands.last_mut()) {
                 (Some(text), _) => block.commands.push(parse_command(text)?),
                 (None, Some(last)) => last.expected_output.push(line.trim().to_owned()),
-                (None, None) => return Err(format!("'{line}' comes before any command")),
+                (None, None) => return fail(format!("'{line}' comes before any command")),
             }
         }
         blocks.push(block);
@@ -112,39 +121,40 @@ fn parse_blocks(section: &str) -> Result<Vec<Block>, String> {
     Ok(blocks)
 }
 
-fn parse_block_header(words: &str) -> Result<Block, String> {
+fn parse_block_header(words: &str) -> Result<Block> {
     let mut block = Block { user: "ana".to_owned(), ..Block::default() };
     let mut words = words.split_whitespace();
     while let Some(word) = words.next() {
-        let next = words.next().ok_or_else(|| format!("'{word}' needs an argument"))?;
+        let next = words.next().or_fail(format!("'{word}' needs an argument"))?;
         match (word, next) {
             ("as", who) => block.user = who.to_owned(),
             ("on", "each") => match words.next() {
                 Some("node") => block.place = Place::EachNode,
                 Some("process") => block.place = Place::EachProcess,
                 Some("person") => block.place = Place::EachUser,
-                other => return Err(format!("unknown target after 'on each': {other:?}")),
+                other => return fail(format!("unknown target after 'on each': {other:?}")),
             },
             ("on", region) if REGIONS.contains(&region) => {
                 block.place = Place::Region(region.to_owned());
             }
-            _ => return Err(format!("'{word} {next}' is not a valid user or place")),
+            _ => return fail(format!("'{word} {next}' is not a valid user or place")),
         }
     }
     Ok(block)
 }
 
-fn parse_command(text: &str) -> Result<Command, String> {
+fn parse_command(text: &str) -> Result<Command> {
     let (text, exit_code) = match text.rsplit_once(" # exit ") {
         None => (text, 0),
         Some((text, code)) => {
-            (text, code.trim().parse().map_err(|_| format!("'{code}' is not an exit code"))?)
+            (text, code.trim().parse().ok().or_fail(format!("'{code}' is not an exit code"))?)
         }
     };
     Ok(Command { text: text.trim().to_owned(), exit_code, expected_output: Vec::new() })
 }
 
 /// The environment in which one user runs commands on one host.
+#[derive(Clone)]
 struct Shell<'a> {
     world: &'a World,
     env: BTreeMap<String, String>,
@@ -156,7 +166,7 @@ fn shells_for<'a>(
     world: &'a World,
     block: &Block,
     variables: &BTreeMap<&str, String>,
-) -> Result<Vec<Shell<'a>>, ScenarioError> {
+) -> Result<Vec<Shell<'a>>> {
     let workstation = Shell::new(world, &block.user, variables);
     Ok(match &block.place {
         Place::Workstation => vec![workstation],
@@ -188,14 +198,8 @@ fn shells_for<'a>(
 }
 
 /// Returns the full SPIFFE ID of a lab identity.
-fn spiffe_id(rest: &str) -> String {
+pub fn spiffe_id(rest: &str) -> String {
     format!("spiffe://{TRUST_DOMAIN}/cryptorun/{CLUSTER}/{rest}")
-}
-
-impl Clone for Shell<'_> {
-    fn clone(&self) -> Self {
-        Self { world: self.world, env: self.env.clone(), units: self.units.clone() }
-    }
 }
 
 impl<'a> Shell<'a> {
@@ -223,15 +227,11 @@ impl<'a> Shell<'a> {
 
     /// Moves the shell to a region's host, with variables that point to the files of that region's node.
     fn on_host(mut self, site: &Site) -> Self {
-        let folder = &self.world.lab.folder;
+        let lab = &self.world.lab;
         let node = site.node_process_name();
-        for (name, value) in [
-            ("REGION", site.name.to_owned()),
-            ("CONFIG", folder.join(format!("{node}.yaml")).display().to_string()),
-            ("DATA", folder.join(&node).display().to_string()),
-        ] {
-            self.env.insert(name.to_owned(), value);
-        }
+        self.set("REGION", site.name);
+        self.set("CONFIG", lab.config_file(&node).display());
+        self.set("DATA", lab.folder.join(&node).display());
         self.units.insert("cryptorun-worker", site.worker_process_name());
         self.units.insert("cryptorun-node", node.clone());
         let identity = self.world.lab.identity_folder(&node);
@@ -241,51 +241,43 @@ impl<'a> Shell<'a> {
 
     /// Sets `UNIT`, `TLS` and `ID` to refer to one process or user.
     fn with_identity(mut self, unit: &str, identity: &Path, id: String) -> Self {
-        for (name, value) in
-            [("UNIT", unit.to_owned()), ("TLS", identity.display().to_string()), ("ID", id)]
-        {
-            self.env.insert(name.to_owned(), value);
-        }
+        self.set("UNIT", unit);
+        self.set("TLS", identity.display());
+        self.set("ID", id);
         self
     }
 
-    async fn run(&self, command: &Command) -> Result<(), ScenarioError> {
+    fn set(&mut self, variable: &str, value: impl ToString) {
+        self.env.insert(variable.to_owned(), value.to_string());
+    }
+
+    async fn run(&self, command: &Command) -> Result {
         if let Some(words) = command.text.strip_prefix("systemctl ") {
             return self.systemctl(words).await;
         }
         let mut shell = tokio::process::Command::new("sh");
         shell.args(["-c", &command.text]).env_clear().envs(&self.env);
         let output = shell.stdin(Stdio::null()).kill_on_drop(true).output();
-        let output = tokio::time::timeout(COMMAND_TIMEOUT, output)
-            .await
-            .map_err(|_| ScenarioError::new(format!("not done in {COMMAND_TIMEOUT:?}")))??;
-        let printed = format!(
-            "{}{}",
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr)
-        );
-        let code = output.status.code().unwrap_or(-1);
-        if code != command.exit_code {
-            return Err(ScenarioError::new(format!(
-                "exit {code}, expected {}\n{printed}",
-                command.exit_code
-            )));
-        }
+        let output = timeout(COMMAND_TIMEOUT, output).await.ok();
+        let output = output.or_fail(format!("not done in {COMMAND_TIMEOUT:?}"))??;
+        let printed = [output.stdout, output.stderr].concat();
+        let printed = String::from_utf8_lossy(&printed);
+        let (code, expected) = (output.status.code().unwrap_or(-1), command.exit_code);
+        ensure(code == expected, format!("exit {code}, expected {expected}\n{printed}"))?;
         match first_missing_line(&printed, &command.expected_output) {
             None => Ok(()),
-            Some(line) => Err(ScenarioError::new(format!("the output lacks '{line}':\n{printed}"))),
+            Some(line) => fail(format!("the output lacks '{line}':\n{printed}")),
         }
     }
 
-    async fn systemctl(&self, words: &str) -> Result<(), ScenarioError> {
-        let unsupported =
-            || ScenarioError::new(format!("systemctl {words}: unknown unit or subcommand"));
-        let (verb, unit) = words.split_once(' ').ok_or_else(unsupported)?;
+    async fn systemctl(&self, words: &str) -> Result {
+        let unsupported = format!("systemctl {words}: unknown unit or subcommand");
+        let (verb, unit) = words.split_once(' ').or_fail(&unsupported)?;
         let unit = match unit.trim().trim_matches('"') {
             "$UNIT" => self.env.get("UNIT").map_or("", String::as_str),
             unit => unit,
         };
-        let process = self.units.get(unit).ok_or_else(unsupported)?;
+        let process = self.units.get(unit).or_fail(&unsupported)?;
         match verb {
             "stop" => self.stop(process).await,
             "start" => self.start(process).await,
@@ -294,46 +286,27 @@ impl<'a> Shell<'a> {
                 self.start(process).await
             }
             "reload" => self.reload(process),
-            _ => Err(unsupported()),
+            _ => fail(unsupported),
         }
     }
 
     /// Stops a process. Does nothing if the process is already down.
-    async fn stop(&self, process: &str) -> Result<(), ScenarioError> {
-        let down = |status: &ProcessStatus| status.state == ProcessState::Down;
-        if self.world.lab.supervisor.status().iter().any(|s| s.name == process && down(s)) {
+    async fn stop(&self, process: &str) -> Result {
+        if self.world.process(process).is_some_and(|it| it.state == ProcessState::Down) {
             return Ok(());
         }
-        self.world.lab.supervisor.kill(process, KillSignal::Term, true)?;
-        self.wait_for_state(process, ProcessState::Down).await
+        let stopped = timeout(UNIT_TIMEOUT, self.world.stop_process(process, KillSignal::Term));
+        stopped.await.ok().or_fail(format!("{process} is not down within {UNIT_TIMEOUT:?}"))?
     }
 
-    async fn start(&self, process: &str) -> Result<(), ScenarioError> {
-        self.world.lab.supervisor.start_again(process)?;
-        self.wait_for_state(process, ProcessState::Running).await
+    async fn start(&self, process: &str) -> Result {
+        let started = timeout(UNIT_TIMEOUT, self.world.start_process(process));
+        started.await.ok().or_fail(format!("{process} is not running within {UNIT_TIMEOUT:?}"))?
     }
 
-    async fn wait_for_state(
-        &self,
-        process: &str,
-        state: ProcessState,
-    ) -> Result<(), ScenarioError> {
-        let reached = self.world.lab.supervisor.wait_until(process, |status| status.state == state);
-        match tokio::time::timeout(UNIT_TIMEOUT, reached).await {
-            Ok(reached) => reached.map(drop).map_err(ScenarioError::from),
-            Err(_) => Err(ScenarioError::new(format!(
-                "{process} is not {state:?} within {UNIT_TIMEOUT:?}"
-            ))),
-        }
-    }
-
-    fn reload(&self, process: &str) -> Result<(), ScenarioError> {
-        let status = self.world.lab.supervisor.status();
-        let pid = status.into_iter().find(|status| status.name == process).and_then(|s| s.pid);
-        let pid = pid
-            .and_then(Pid::from_raw)
-            .ok_or_else(|| ScenarioError::new(format!("{process} is not running")))?;
-        Ok(kill_process(pid, Signal::HUP)?)
+    fn reload(&self, process: &str) -> Result {
+        let pid = self.world.process(process).and_then(|it| Pid::from_raw(it.pid?));
+        Ok(kill_process(pid.or_fail(format!("{process} is not running"))?, Signal::HUP)?)
     }
 }
 
@@ -366,7 +339,7 @@ mod tests {
     #[test]
     fn parses_user_place_commands_and_exit_codes() {
         let text = "## Procedure\n\nWords.\n\n```console as ben on us-west-2\n$ a b # exit 6\nR-1 … waits\n…\n$ c\n```\n## Else\n```console\n$ d\n```\n";
-        let book = Runbook::section("x", text, "Procedure").unwrap();
+        let blocks = parse_section(text, "Procedure").unwrap();
         let command = |text: &str, exit_code, says: &[&str]| Command {
             text: text.to_owned(),
             exit_code,
@@ -374,8 +347,8 @@ mod tests {
         };
         let commands = vec![command("a b", 6, &["R-1 … waits", "…"]), command("c", 0, &[])];
         let place = Place::Region("us-west-2".to_owned());
-        assert_eq!(book.console_blocks, [Block { user: "ben".to_owned(), place, commands }]);
-        assert!(Runbook::section("x", text, "Nothing").is_err());
+        assert_eq!(blocks, [Block { user: "ben".to_owned(), place, commands }]);
+        assert!(parse_section(text, "Nothing").is_err());
         assert!(parse_blocks("```console in bed\n$ a\n```").is_err());
         assert!(parse_blocks("```console\nfirst\n```").is_err());
     }

@@ -7,14 +7,13 @@ mod prometheus;
 mod timeliness;
 pub mod watch;
 
-use crate::Arguments;
-use crate::stored;
-use crate::venue::Venue;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World};
+use crate::verdict::{begin_case, begin_part};
+use crate::world::{LabConfig, World, launch};
+use crate::{Arguments, stored};
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::DemoOptions;
+use cryptorun_lab::probe::Result;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use prometheus::Prometheus;
 use timeliness::Timeliness;
@@ -24,18 +23,15 @@ const PAIRS: u16 = 100;
 
 /// Runs the soak without faults. No alarm may fire, and candles must become complete in time. `--for` must be at least
 /// three minutes, so that at least one minute of candles is checked.
-pub async fn run_without_faults(
-    arguments: &Arguments,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+pub async fn run_without_faults(arguments: &Arguments) -> Result {
     let span = arguments.span.unwrap_or(Millis::mins(30));
-    Soak::run("soak", arguments, verdicts, async |soak, verdicts| {
-        let mut watch = soak.watch().await?;
+    run_soak("soak", arguments, async |world, prometheus| {
+        let mut watch = Watch::begin(world, prometheus).await?;
         let ((), timeliness) =
-            tokio::join!(watch.sample_for(span), Timeliness::measure(soak, span));
-        watch.check_no_alarms(verdicts);
-        timeliness?.check(verdicts);
-        stored::check_event_logs(&soak.world, &(soak.begun..SystemClock.wall()), verdicts).await
+            tokio::join!(watch.sample_for(span), Timeliness::measure(world, span));
+        watch.check_no_alarms();
+        timeliness?.check();
+        stored::check_event_logs(world, &(world.ready_at..SystemClock.wall())).await
     })
     .await
 }
@@ -47,52 +43,24 @@ pub fn use_production_options(options: &mut DemoOptions) {
     options.auto_tiers = vec![Tier::Warm, Tier::Cold];
 }
 
-struct Soak {
-    world: World,
-    venue: Venue,
-    prometheus: Option<Prometheus>,
-    /// The start of the soak. Every later trade must be stored.
-    begun: WallTime,
-}
-
-impl Soak {
-    async fn run(
-        name: &str,
-        arguments: &Arguments,
-        verdicts: &mut Verdicts,
-        body: impl AsyncFnOnce(&Self, &mut Verdicts) -> Result<(), ScenarioError>,
-    ) -> Result<(), ScenarioError> {
-        verdicts.case(name);
-        let options = |options: &mut DemoOptions| {
-            use_production_options(options);
-            options.pairs = PAIRS;
-        };
-        let config = LabConfig { options: Some(options), ..LabConfig::default() };
-        let world = World::start(arguments, name, &config).await?;
-        let (venue, begun) = (Venue::of(&world)?, SystemClock.wall());
-        let mut soak = Self { world, venue, prometheus: None, begun };
-        let result = async {
-            if !arguments.no_prometheus {
-                soak.prometheus = Some(Prometheus::start(&soak.world).await?);
-            }
-            body(&soak, verdicts).await?;
-            verdicts.part(format!("{name}, at the end"));
-            let exceeded = soak.venue.status().await?.limits_exceeded;
-            let exceeded = exceeded.iter().map(|(limit, count)| format!("{limit}: {count} times"));
-            verdicts.check_empty(
-                "no venue's rate limit is exceeded",
-                exceeded,
-                "none was exceeded",
-            );
-            Ok::<_, ScenarioError>(())
-        };
-        let result = result.await;
-        verdicts.ok_or_fail("the case completes", result);
-        soak.world.stop(verdicts).await;
-        Ok(())
-    }
-
-    async fn watch(&self) -> Result<Watch<'_>, ScenarioError> {
-        Watch::begin(&self.world, self.prometheus.as_ref()).await
-    }
+/// Runs `body` on a soak's lab, with its Prometheus unless `--no-prometheus` is set.
+async fn run_soak(
+    name: &str,
+    arguments: &Arguments,
+    body: impl AsyncFnOnce(&World, Option<&Prometheus>) -> Result,
+) -> Result {
+    begin_case(name);
+    let options = |options: &mut DemoOptions| {
+        use_production_options(options);
+        options.pairs = PAIRS;
+    };
+    let config = LabConfig { options: Some(options), ..LabConfig::default() };
+    launch(&config, name, arguments, async |world| {
+        let prometheus =
+            if arguments.no_prometheus { None } else { Some(Prometheus::start(world).await?) };
+        body(world, prometheus.as_ref()).await?;
+        begin_part(&format!("{name}, at the end"));
+        world.venue.check_rate_limits_kept().await
+    })
+    .await
 }

@@ -5,23 +5,23 @@
 //! worker is most likely to claim an authority that it has lost.
 
 use crate::Arguments;
-use crate::judge;
+use crate::judge::{self, run_case};
 use crate::reader::Reader;
-use crate::verdict::Verdicts;
-use crate::world::{
-    Baseline, LabConfig, POLL_INTERVAL, RECOVERY_TIMEOUT, ScenarioError, World, cold, now, since,
-    sleep_until_elapsed,
-};
-use cryptorun_core::model::promotion::{Outcome, State};
+use crate::verdict::{check, check_empty, check_ok, note};
+use crate::world::{Baseline, LabConfig, World, cold, is_done};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::{Millis, Timing};
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Candles, Fate, Journal};
 use cryptorun_lab::demo::stages::warm_scope;
+use cryptorun_lab::probe::{
+    OrFail, POLL_INTERVAL, Result, ensure, now, since, sleep_until_elapsed,
+};
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
 use cryptorun_platform::random::{OsRandom, Random};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::sleep;
 
 /// Allowance for signal delivery. A write within this time counts as made before the freeze.
 const SIGNAL_DELAY_NS: u64 = 5_000_000;
@@ -30,7 +30,7 @@ const READ_EVERY: Duration = Duration::from_millis(10);
 const READ_FOR: Millis = Millis::secs(4);
 const PROMOTION_TIMEOUT: Millis = Millis::secs(120);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+pub async fn run(arguments: &Arguments) -> Result {
     // The primary is frozen repeatedly, so relax the limits that protect against a flapping primary.
     let config = LabConfig {
         limits: &[("regrant_max", "1000"), ("cooldown", "1s"), ("daily_budget", "1000")],
@@ -41,21 +41,14 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), S
     for promoted in [false, true] {
         let label = if promoted { "another-promoted" } else { "regrant" };
         let name = format!("stopped-primary {label}");
-        if !arguments.selects(&name) {
-            continue;
-        }
-        verdicts.case(name.clone());
-        let world = World::start(arguments, &name, &config).await?;
-        for round in 1..=rounds {
-            verdicts.note(format!("round {round}"));
-            let done = run_round(&world, promoted, verdicts).await;
-            if verdicts.ok_or_fail("the round completes", done).is_none() {
-                break;
+        run_case(&config, &name, arguments, async |world| {
+            for round in 1..=rounds {
+                note(format!("round {round}"));
+                run_round(world, promoted).await?;
             }
-        }
-        let end = judge::check_invariants(&world, verdicts).await;
-        verdicts.ok_or_fail("the final checks complete", end);
-        world.stop(verdicts).await;
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }
@@ -69,96 +62,68 @@ struct Freeze {
     resumed_at: BootTime,
 }
 
-async fn run_round(
-    world: &World,
-    promoted: bool,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+async fn run_round(world: &World, promoted: bool) -> Result {
     let before = world.baseline().await?;
-    let holder = before
-        .holder(&warm_scope())
-        .ok_or_else(|| ScenarioError::new("warm/global has no holder"))?;
-    let held =
-        [warm_scope(), cold()].into_iter().filter(|it| before.holder(it).as_ref() == Some(&holder));
+    let holder = before.holder(&warm_scope()).or_fail("warm/global has no holder")?;
+    let held = [warm_scope(), cold()].into_iter().filter(|it| before.holder(it) == Some(holder));
     let held: Vec<_> = held.map(|scope| (scope.clone(), before.token(&scope))).collect();
     let worker = format!("worker-{holder}");
-    let reader = Reader::new(world, &holder)?;
+    let reader = Reader::new(world, holder)?;
     // Freeze at a random point in the batch interval.
     let sealing = world.options.seal_every().0;
-    tokio::time::sleep(Millis(OsRandom.below(sealing)).to_duration()).await;
-    world.lab.supervisor.freeze(&worker)?;
+    sleep(Millis(OsRandom.below(sealing)).to_duration()).await;
+    world.freeze(&worker)?;
     let frozen_at = now();
     let profile = Timing::of(world.options.profile());
     let past_expiry = Millis(profile.ttl.0 * 2);
     let mut moved = BTreeMap::new();
     if promoted {
         for (scope, _) in &held {
-            moved.insert(scope, promote(world, scope, &holder).await?);
+            moved.insert(scope, promote(world, scope, holder).await?);
         }
     }
     sleep_until_elapsed(frozen_at, past_expiry).await;
     // Send the read first, so that it is waiting in the socket when the worker resumes.
     let (response, resumed_at) = tokio::join!(reader.candles(), async {
-        tokio::time::sleep(POLL_INTERVAL * 3).await;
+        sleep(POLL_INTERVAL * 3).await;
         let resumed_at = now();
-        world.lab.supervisor.thaw(&worker).map(|_| resumed_at)
+        world.heal().map(|()| resumed_at)
     });
     let resumed_at = resumed_at?;
-    let freeze = Freeze { holder, held: held.clone(), frozen_at, resumed_at };
+    let freeze = Freeze { holder: holder.to_owned(), held: held.clone(), frozen_at, resumed_at };
     let claims = read_after_resume(&reader, &freeze, response.ok()).await;
-    let text = format!(
-        "{} responses in {READ_FOR} after resuming: {}",
-        claims.responses,
-        claims.summary()
-    );
-    verdicts.check(
-        "no response claims to be primary under the old token",
-        claims.stale_claims.is_empty(),
-        text,
-    );
+    let (responses, summary) = (claims.responses, claims.summary());
+    let text = format!("{responses} responses in {READ_FOR} after resuming: {summary}");
+    let holds = claims.stale_claims.is_empty();
+    check("no response claims to be primary under the old token", holds, text);
     let again = Baseline { at: resumed_at, ..world.baseline().await? };
-    let recovery_time = world.wait_until_healthy(&again, RECOVERY_TIMEOUT).await;
-    if let Some(recovery_time) =
-        verdicts.ok_or_fail("the cluster recovers within 60 s of resuming", recovery_time)
-    {
-        verdicts.check("the cluster recovers within 60 s of resuming", true, recovery_time);
-    }
+    check_ok(
+        "the cluster recovers within 60 s of resuming",
+        world.wait_until_healthy(&again).await,
+    );
     for (scope, token) in &held {
         match moved.get(scope) {
-            None => judge::check_regranted(world, &before, scope, verdicts).await?,
+            None => judge::check_regranted(world, &before, scope).await?,
             Some(to) => {
                 let after = world.baseline().await?;
-                let stays = after.holder(scope).as_ref() == Some(to);
+                let stays = after.holder(scope) == Some(to.as_str());
                 let text = format!("{to}: {token} -> {}", after.token(scope));
-                verdicts.check(&format!("{scope} stays in the promoted region"), stays, text);
+                check(&format!("{scope} stays in the promoted region"), stays, text);
             }
         }
-        check_journals(&freeze, scope, *token, &world.journals(scope).await?, verdicts);
+        check_journals(&freeze, scope, *token, &world.journals(scope).await?);
     }
     Ok(())
 }
 
 /// Waits for the controller's failover request, approves it as two users, and returns the new holder's region.
-async fn promote(world: &World, scope: &ScopeId, holder: &str) -> Result<String, ScenarioError> {
-    let response = world
-        .wait_for("the controller's failover request", PROMOTION_TIMEOUT, async |world| {
-            let all = world.ana().promotions().await?;
-            let mut waiting = all
-                .into_iter()
-                .filter(|p| p.promotion.state == State::Waiting && p.promotion.scope == *scope);
-            Ok(waiting.next())
-        })
-        .await?;
-    let id = response.promotion.id;
+async fn promote(world: &World, scope: &ScopeId, holder: &str) -> Result<String> {
+    let id = world.wait_for_request(PROMOTION_TIMEOUT, |it| it.scope == *scope).await?.id;
     world.approve(&world.users.ben, id).await?;
     world.approve(&world.users.eve, id).await?;
     let ended = world.wait_for_promotion_end(id, PROMOTION_TIMEOUT).await?;
-    match ended.promotion.state {
-        State::Ended(Outcome::Done) if ended.promotion.to.as_str() != holder => {
-            Ok(ended.promotion.to.to_string())
-        }
-        other => Err(ScenarioError::new(format!("{id} ended as {other:?}"))),
-    }
+    let has_moved = is_done(&ended) && ended.to.as_str() != holder;
+    ensure(has_moved, format!("{id} ended as {:?}", ended.state)).map(|()| ended.to.to_string())
 }
 
 fn check_journals(
@@ -166,7 +131,6 @@ fn check_journals(
     scope: &ScopeId,
     token: Token,
     journals: &BTreeMap<String, Journal>,
-    verdicts: &mut Verdicts,
 ) {
     let Some(own) = journals.get(&freeze.holder) else { return };
     let of = |journal: &Journal, fate: Fate| -> Vec<_> {
@@ -177,7 +141,7 @@ fn check_journals(
     let last = visible.iter().map(|range| range.last_boot_ns).max().unwrap_or(0);
     let end = visible.iter().map(|range| range.to_seq).max().unwrap_or(0);
     let before_stop = Millis(freeze.frozen_at.0.saturating_sub(last) / 1_000_000);
-    verdicts.check(
+    check(
         &format!("{scope}: nothing visible under the old token after the stop"),
         last > 0 && last <= freeze.frozen_at.0 + SIGNAL_DELAY_NS,
         format!(
@@ -197,12 +161,8 @@ fn check_journals(
             }
         }
     }
-    let text = match elsewhere.is_empty() {
-        true => format!("no other sink accepted a record of {token} beyond {end}"),
-        false => elsewhere.join("; "),
-    };
-    let name = format!("{scope}: no other sink accepts a late write");
-    verdicts.check(&name, elsewhere.is_empty(), text);
+    let text = format!("no other sink accepted a record of {token} beyond {end}");
+    check_empty(&format!("{scope}: no other sink accepts a late write"), elsewhere, text);
 
     let fenced: u64 = of(own, Fate::Fenced).iter().map(|range| range.rows).sum();
     let rows: u64 = forked.iter().map(|range| range.rows).sum();
@@ -216,7 +176,7 @@ fn check_journals(
         false => format!("{rows} rows forked, {fenced} fenced; {}", names.join(", ")),
     };
     let name = format!("{scope}: the old holder's late writes are in a named fork");
-    verdicts.check(
+    check(
         &name,
         judge::forks_cover_journal(scope, &forked.iter().collect::<Vec<_>>(), &kept),
         text,
@@ -262,7 +222,7 @@ async fn read_after_resume(
         if since(freeze.resumed_at) > READ_FOR {
             return claims;
         }
-        tokio::time::sleep(READ_EVERY).await;
+        sleep(READ_EVERY).await;
         next = reader.candles().await.ok();
     }
 }

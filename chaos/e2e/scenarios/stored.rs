@@ -1,17 +1,18 @@
 //! Compares what each region has stored with the venues' own lists.
 
-use crate::venue::{Venue, parse_units};
-use crate::verdict::Verdicts;
-use crate::world::{ScenarioError, World, now, since};
-use cryptorun_archive::trades;
+use crate::venue::parse_units;
+use crate::verdict::check_empty;
+use crate::world::World;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_core::wire::HotStream;
+use cryptorun_core::wire::{HotStream, HotTrade};
 use cryptorun_lab::demo::{Site, tiers};
+use cryptorun_lab::probe::{OrFail, Result, now, since};
 use cryptorun_lab::protocol::Exchange;
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::time::Duration;
+use tokio::time::sleep;
 
 /// How long the repair of a gap may take.
 const REPAIRED_WITHIN: Millis = Millis::mins(2);
@@ -27,27 +28,19 @@ type Row = (u64, u128, u128);
 type Trades = BTreeMap<(String, String), Vec<Row>>;
 
 /// Checks that every listed trade of the span is in each region's event log exactly once.
-pub async fn check_event_logs(
-    world: &World,
-    span: &Range<WallTime>,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+pub async fn check_event_logs(world: &World, span: &Range<WallTime>) -> Result {
     let listed = venue_trades(world, span).await?;
     let read = async |site: &Site| read_event_log(world, site, &listed).await;
-    check_store("event log", world, &listed, REPAIRED_WITHIN, read, verdicts).await;
+    check_store("event log", world, &listed, REPAIRED_WITHIN, read).await;
     Ok(())
 }
 
 /// Checks that every listed trade of the span is in each region's `trades` table exactly once, by reading its files.
-pub async fn check_tables(
-    world: &World,
-    span: &Range<WallTime>,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+pub async fn check_tables(world: &World, span: &Range<WallTime>) -> Result {
     let listed = venue_trades(world, span).await?;
     let read = async |site: &Site| read_table(world, site).await;
     let within = if world.options.shipped_timers { COMMITTED_WITHIN } else { REPAIRED_WITHIN };
-    check_store("trades table", world, &listed, within, read, verdicts).await;
+    check_store("trades table", world, &listed, within, read).await;
     Ok(())
 }
 
@@ -56,8 +49,7 @@ async fn check_store(
     world: &World,
     listed: &Trades,
     within: Millis,
-    read: impl AsyncFn(&Site) -> Result<Trades, ScenarioError>,
-    verdicts: &mut Verdicts,
+    read: impl AsyncFn(&Site) -> Result<Trades>,
 ) {
     let (begun, count) = (now(), listed.values().map(Vec::len).sum::<usize>());
     for site in &world.lab.sites {
@@ -70,14 +62,10 @@ async fn check_store(
             if problems.is_empty() || since(begun) > within {
                 break problems;
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            sleep(RETRY_AFTER).await;
         };
         let name = format!("every trade is exactly once in the {store} of {}", site.name);
-        verdicts.check_empty(
-            &name,
-            problems,
-            format!("{count} trades of {} sources", listed.len()),
-        );
+        check_empty(&name, problems, format!("{count} trades of {} sources", listed.len()));
     }
 }
 
@@ -90,25 +78,22 @@ fn differences(listed: &Trades, stored: &Trades) -> Vec<String> {
         let (venue, symbol) = source;
         (found != *wanted).then(|| {
             let (want, has) = (wanted.get(same), found.get(same));
-            format!(
-                "{venue} {symbol} has {} of {}, and {has:?} instead of {want:?}",
-                found.len(),
-                wanted.len()
-            )
+            let (stored, listed) = (found.len(), wanted.len());
+            format!("{venue} {symbol} has {stored} of {listed}, and {has:?} instead of {want:?}")
         })
     };
     listed.iter().filter_map(differs).collect()
 }
 
 /// Returns the venues' own trades in `span`, without the rows that a fault has made unreadable.
-async fn venue_trades(world: &World, span: &Range<WallTime>) -> Result<Trades, ScenarioError> {
-    tokio::time::sleep(Duration::from_secs(1)).await; // Venues publish with a delay.
+async fn venue_trades(world: &World, span: &Range<WallTime>) -> Result<Trades> {
+    sleep(Duration::from_secs(1)).await; // Venues publish with a delay.
     let mut all = Trades::new();
-    let lists = Venue::of(world)?;
+
     let venues = if world.options.all_venues { &Exchange::ALL[..] } else { &[Exchange::Kraken] };
     for venue in venues.iter().map(|venue| venue.name()) {
         for symbol in world.options.symbols() {
-            for trade in lists.listed_trades((venue, symbol), span).await? {
+            for trade in world.venue.listed_trades((venue, symbol), span).await? {
                 let row = parse_row(trade.id, &trade.price, &trade.quantity)?;
                 let rows = all.entry((venue.to_owned(), symbol.to_owned())).or_default();
                 rows.extend((!trade.unreadable).then_some(row));
@@ -118,52 +103,47 @@ async fn venue_trades(world: &World, span: &Range<WallTime>) -> Result<Trades, S
     Ok(all)
 }
 
-fn parse_row(id: u64, price: &str, quantity: &str) -> Result<Row, ScenarioError> {
-    Ok((
-        id,
-        parse_units(price).map_err(ScenarioError::new)?,
-        parse_units(quantity).map_err(ScenarioError::new)?,
-    ))
+fn parse_row(id: u64, price: &str, quantity: &str) -> Result<Row> {
+    Ok((id, parse_units(price)?, parse_units(quantity)?))
 }
 
-async fn read_event_log(
+/// Returns the trades with the given ids from a region's event log.
+pub async fn fetch_trades(
     world: &World,
     site: &Site,
-    listed: &Trades,
-) -> Result<Trades, ScenarioError> {
-    let (worker, mut all) = (site.worker_api.to_string(), Trades::new());
-    for ((venue, symbol), wanted) in listed {
-        let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { continue };
-        let (rows, mut after) =
-            (all.entry((venue.clone(), symbol.clone())).or_default(), first.0 - 1);
-        while after < last.0 {
-            let path =
-                format!("/v1/hot/trades?venue={venue}&symbol={symbol}&after={after}&limit=5000");
-            let page: HotStream =
-                world.ana().get_from_worker(&worker, &path).await.map_err(ScenarioError::new)?;
-            for trade in &page.rows {
-                rows.push(parse_row(trade.id, &trade.price, &trade.quantity)?);
-            }
-            after = page.rows.last().map_or(u64::MAX, |trade| trade.id);
-        }
+    (venue, symbol): (&str, &str),
+    ids: RangeInclusive<u64>,
+) -> Result<Vec<HotTrade>> {
+    let (mut all, mut after) = (Vec::new(), ids.start() - 1);
+    while after < *ids.end() {
+        let path = format!("/v1/hot/trades?venue={venue}&symbol={symbol}&after={after}&limit=5000");
+        let page: HotStream = world.get(site, &path).await?;
+        after = page.rows.last().map_or(u64::MAX, |trade| trade.id);
+        all.extend(page.rows.into_iter().filter(|trade| trade.id <= *ids.end()));
     }
     Ok(all)
 }
 
-async fn read_table(world: &World, site: &Site) -> Result<Trades, ScenarioError> {
-    let tables = tiers::trades_tables(&world.lab, world.ana()).await;
-    let mut tables = tables.map_err(ScenarioError::new)?.into_iter();
-    let table = tables.find(|table| table.region.as_str() == site.name);
+async fn read_event_log(world: &World, site: &Site, listed: &Trades) -> Result<Trades> {
     let mut all = Trades::new();
-    for (file, hash) in
-        tiers::table_files(Path::new(&table.ok_or(ScenarioError::new("no table yet"))?.folder))?
-    {
-        for trade in trades::read(std::fs::read(file)?.into(), hash)? {
-            let [price, quantity] =
-                [trade.price, trade.quantity].map(|it| it.unsigned_abs() / TABLE_UNIT);
-            let source = (trade.venue.into_owned(), trade.symbol.to_string());
-            all.entry(source).or_default().push((trade.id, price, quantity));
-        }
+    for (source @ (venue, symbol), wanted) in listed {
+        let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { continue };
+        let trades = fetch_trades(world, site, (venue, symbol), first.0..=last.0).await?;
+        let rows = trades.iter().map(|trade| parse_row(trade.id, &trade.price, &trade.quantity));
+        all.insert(source.clone(), rows.collect::<Result<_>>()?);
+    }
+    Ok(all)
+}
+
+async fn read_table(world: &World, site: &Site) -> Result<Trades> {
+    let mut tables = tiers::trades_tables(&world.lab, world.ana()).await?.into_iter();
+    let table = tables.find(|table| table.region.as_str() == site.name).or_fail("no table yet")?;
+    let mut all = Trades::new();
+    for trade in tiers::read_trades(Path::new(&table.folder))? {
+        let [price, quantity] =
+            [trade.price, trade.quantity].map(|it| it.unsigned_abs() / TABLE_UNIT);
+        let source = (trade.venue.into_owned(), trade.symbol.to_string());
+        all.entry(source).or_default().push((trade.id, price, quantity));
     }
     all.values_mut().for_each(|rows| rows.sort_unstable());
     Ok(all)

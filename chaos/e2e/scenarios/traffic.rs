@@ -2,15 +2,16 @@
 //! that is down during a switchover, and a balancer that restarts and loses its state.
 
 use crate::Arguments;
-use crate::judge;
+use crate::judge::run_case;
 use crate::runbook::Runbook;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World, fetch_page, now, since};
-use cryptorun_core::model::promotion::{Outcome, State};
+use crate::verdict::{check, skip};
+use crate::world::{HEALTH_TIMEOUT, LabConfig, World, is_done};
 use cryptorun_core::types::time::Millis;
-use cryptorun_lab::demo::layout::REGIONS;
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use cryptorun_lab::demo::REGIONS;
+use cryptorun_lab::http;
+use cryptorun_lab::probe::{OrFail, Result, ensure, now, since, wait_for};
+use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use tokio::process::{Child, Command};
@@ -19,21 +20,19 @@ const NAME: &str = "traffic";
 const RUNBOOK: &str = include_str!("../../../docs/runbooks/traffic.md");
 const REQUIRED_PROGRAMS: [&str; 6] = ["haproxy", "socat", "knotd", "keymgr", "nsupdate", "dig"];
 const ALIAS: &str = "warm.trading.test";
-const PROMOTION_TIMEOUT: Millis = Millis::secs(60);
 /// Covers one call of a traffic driver and the polling delay.
 const REDIRECT_TIMEOUT: Millis = Millis::secs(5);
 /// Covers a traffic driver's longest retry or refresh interval, and one call.
 const DRIVER_RETRY_TIMEOUT: Millis = Millis::secs(70);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+pub async fn run(arguments: &Arguments) -> Result {
     let missing: Vec<&str> =
         REQUIRED_PROGRAMS.into_iter().filter(|program| !is_installed(program)).collect();
     if arguments.selects(NAME) && !missing.is_empty() {
-        crate::verdict::skip(format!("{NAME}: not installed: {}", missing.join(", ")));
+        skip(format!("{NAME}: not installed: {}", missing.join(", ")));
         return Ok(());
     }
-    let act = async |world: &World, verdicts: &mut Verdicts| case_body(world, verdicts).await;
-    judge::run_case(&LabConfig::default(), NAME, arguments, verdicts, act).await
+    run_case(&LabConfig::default(), NAME, arguments, case_body).await
 }
 
 fn is_installed(program: &str) -> bool {
@@ -41,49 +40,39 @@ fn is_installed(program: &str) -> bool {
     std::env::split_paths(&path).any(|folder| folder.join(program).exists())
 }
 
-async fn case_body(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+async fn case_body(world: &World) -> Result {
     let mut external = ExternalServers::start(world).await?;
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../config/traffic");
-    let path = |path: &Path| path.display().to_string();
-    let variables = BTreeMap::from([
-        ("FILE", path(&external.folder.join("edited.yaml"))),
-        ("TRAFFIC", path(&scripts.canonicalize()?)),
-        ("SOCKET", path(&external.folder.join("haproxy.sock"))),
-        ("HOLD", path(&external.folder.join("hold"))),
-        ("KEY", path(&external.folder.join("update.key"))),
-        ("DNS", external.dns.to_string()),
-        ("RULE", "R-1".to_owned()),
-    ]);
-    for heading in ["Procedure", "Verification"] {
-        Runbook::section(NAME, RUNBOOK, heading)?.follow(world, &variables, verdicts).await?;
-    }
-    external.check_routes_to(REGIONS[0], REDIRECT_TIMEOUT, world, verdicts).await?;
-    let kept = Runbook::section(NAME, RUNBOOK, "Block moves")?;
-    kept.follow(world, &variables, verdicts).await?;
+    let book = Runbook::new(world, NAME, RUNBOOK)
+        .with_path("FILE", external.folder.join("edited.yaml"))
+        .with_path("TRAFFIC", scripts.canonicalize()?)
+        .with_path("SOCKET", external.folder.join("haproxy.sock"))
+        .with_path("HOLD", external.folder.join("hold"))
+        .with_path("KEY", external.folder.join("update.key"))
+        .with("DNS", external.dns)
+        .with("RULE", "R-1");
+    book.follow(&["Procedure", "Verification"]).await?;
+    external.check_routes_to(REGIONS[0], REDIRECT_TIMEOUT).await?;
+    book.follow(&["Block moves"]).await?;
     for round in 0..4 {
         let to = REGIONS[(round + 1) % 3];
         switch_over(world, to).await?;
-        external.check_routes_to(to, REDIRECT_TIMEOUT, world, verdicts).await?;
+        external.check_routes_to(to, REDIRECT_TIMEOUT).await?;
     }
     // The balancer is down during the move, so after its restart it routes wrongly until the driver retries.
     external.haproxy_process.kill().await?;
     let to = REGIONS[2];
     switch_over(world, to).await?;
     external.haproxy_process = start_haproxy(&external.folder)?;
-    external.check_routes_to(to, DRIVER_RETRY_TIMEOUT, world, verdicts).await?;
+    external.check_routes_to(to, DRIVER_RETRY_TIMEOUT).await?;
     external.haproxy_process.kill().await?;
     external.haproxy_process = start_haproxy(&external.folder)?;
-    external.wait_for_sole_server(to, world).await
+    external.wait_for_sole_server(to).await
 }
 
-async fn switch_over(world: &World, to: &str) -> Result<(), ScenarioError> {
-    let id = world.request_switchover(to).await?;
-    world.approve(&world.users.ben, id).await?;
-    let state = world.wait_for_promotion_end(id, PROMOTION_TIMEOUT).await?.promotion.state;
-    match state == State::Ended(Outcome::Done) {
-        true => Ok(()),
-        false => Err(ScenarioError::new(format!("{id} to {to}: {state:?}"))),
-    }
+async fn switch_over(world: &World, to: &str) -> Result {
+    let ended = world.switch_over(to).await?;
+    ensure(is_done(&ended), format!("{} to {to}: {:?}", ended.id, ended.state))
 }
 
 /// The third-party servers between clients and regions: HAProxy and Knot DNS.
@@ -96,27 +85,23 @@ struct ExternalServers {
 }
 
 impl ExternalServers {
-    async fn start(world: &World) -> Result<Self, ScenarioError> {
+    async fn start(world: &World) -> Result<Self> {
         let folder = world.lab.folder.join("outside");
         for name in ["run", "db"] {
-            std::fs::create_dir_all(folder.join(name))?;
+            fs::create_dir_all(folder.join(name))?;
         }
-        let local = |port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
-        // Use ports at the end of the lab's block, which the lab leaves free.
-        let (frontend, dns) =
-            (local(world.options.base_port + 62), local(world.options.base_port + 63));
-        std::fs::write(folder.join("haproxy.cfg"), haproxy_config(world, &folder, frontend))?;
+        let (frontend, dns) = (world.lab.spare_address(0), world.lab.spare_address(1));
+        fs::write(folder.join("haproxy.cfg"), haproxy_config(world, &folder, frontend))?;
         let key = Command::new("keymgr").args(["-t", "traffic", "hmac-sha256"]).output().await?;
         let key = String::from_utf8_lossy(&key.stdout).into_owned();
         let secret = key.lines().find_map(|line| line.trim().strip_prefix("secret: "));
-        let secret = secret
-            .ok_or_else(|| ScenarioError::new(format!("keymgr printed no secret: '{key}'")))?;
-        std::fs::write(
+        let secret = secret.or_fail(format!("keymgr printed no secret: '{key}'"))?;
+        fs::write(
             folder.join("update.key"),
             format!("key \"traffic\" {{ algorithm hmac-sha256; secret \"{secret}\"; }};\n"),
         )?;
-        std::fs::write(folder.join("knot.conf"), knot_config(&folder, dns, secret))?;
-        std::fs::write(folder.join("zone"), ZONE)?;
+        fs::write(folder.join("knot.conf"), knot_config(&folder, dns, secret))?;
+        fs::write(folder.join("zone"), ZONE)?;
         let names = spawn_quietly("knotd", &["-c".into(), folder.join("knot.conf")])?;
         Ok(Self {
             frontend,
@@ -128,52 +113,41 @@ impl ExternalServers {
     }
 
     /// Waits until HAProxy routes a request to the holder, and the DNS alias points to `region`.
-    async fn check_routes_to(
-        &self,
-        region: &str,
-        within: Millis,
-        world: &World,
-        verdicts: &mut Verdicts,
-    ) -> Result<(), ScenarioError> {
+    async fn check_routes_to(&self, region: &str, within: Millis) -> Result {
         let begun = now();
-        world
-            .wait_for("HAProxy routes to the holder", within, async |_| {
-                let output = fetch_page(self.frontend, "/holder?scope=warm/global").await?;
-                let head = output.lines().next().unwrap_or_default().to_owned();
-                head.contains(" 200 ").then_some(Some(())).ok_or(head)
-            })
-            .await?;
+        let is_routed = async || {
+            let path = "/holder?scope=warm/global";
+            let (status, _) = http::get_text(self.frontend, path, HEALTH_TIMEOUT).await?;
+            ensure(status == 200, format!("status {status}"))
+        };
+        wait_for("HAProxy routes to the holder", within, is_routed).await?;
         let balancer = since(begun);
         let wanted = format!("{region}.{ALIAS}.");
-        world
-            .wait_for("the DNS alias points to the holder", within, async |_| {
-                let output = self.resolve_alias().await.map_err(|error| error.to_string())?;
-                (output == wanted).then_some(Some(())).ok_or(output)
-            })
-            .await?;
+        wait_for("the DNS alias points to the holder", within, async || {
+            let output = self.resolve_alias().await?;
+            ensure(output == wanted, &output)
+        })
+        .await?;
         let text = format!("HAProxy after {balancer}, DNS after {}", since(begun));
-        verdicts.check(&format!("clients are routed to {region}"), true, text);
+        check(&format!("clients are routed to {region}"), true, text);
         Ok(())
     }
 
     /// Waits until HAProxy has every server except `region` in maintenance. A single successful request could be luck.
-    async fn wait_for_sole_server(&self, region: &str, world: &World) -> Result<(), ScenarioError> {
+    async fn wait_for_sole_server(&self, region: &str) -> Result {
         let socket = format!("UNIX-CONNECT:{}", self.folder.join("haproxy.sock").display());
-        let states = async |_: &World| {
+        let states = async || {
             let query = format!("echo show servers state warm | socat -t 2 STDIO {socket}");
-            let output = Command::new("sh").args(["-c", &query]).output().await;
-            let output = output.map_err(|error| error.to_string())?;
+            let output = Command::new("sh").args(["-c", &query]).output().await?;
             let output = String::from_utf8_lossy(&output.stdout).into_owned();
             let fields = output.lines().map(|line| line.split(' ').collect::<Vec<_>>());
             let open: Vec<&str> = fields
                 .filter(|fields| fields.len() > 6 && fields[6] == "0")
                 .map(|fields| fields[3])
                 .collect();
-            (open == [region]).then_some(Some(())).ok_or_else(|| open.join(", "))
+            ensure(open == [region], open.join(", "))
         };
-        world
-            .wait_for("a single enabled server after a restart", DRIVER_RETRY_TIMEOUT, states)
-            .await
+        wait_for("a single enabled server after a restart", DRIVER_RETRY_TIMEOUT, states).await
     }
 
     async fn resolve_alias(&self) -> std::io::Result<String> {

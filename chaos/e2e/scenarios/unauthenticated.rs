@@ -1,10 +1,9 @@
 //! Checks that every TLS port rejects, counts and logs clients without valid credentials, and that nodes also record
 //! the rejections in the audit log.
 
-use crate::Arguments;
-use crate::invalid_clients;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World, fetch_page, now, since};
+use crate::verdict::{begin_case, check, check_empty, ok_or_fail};
+use crate::world::{LabConfig, World, fetch_page, launch};
+use crate::{Arguments, invalid_clients};
 use bytes::Bytes;
 use cryptorun_control::peer_rpc::{ForwardError, PeerReply, PeerRequest, Propose};
 use cryptorun_core::model::command::{Approve, Command, Unpause};
@@ -12,8 +11,9 @@ use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{AuditPage, NodeSeen};
-use cryptorun_lab::demo::layout::{CLUSTER, REGIONS, Site};
 use cryptorun_lab::demo::stages::warm_scope;
+use cryptorun_lab::demo::{CLUSTER, REGIONS, Site};
+use cryptorun_lab::probe::{Failure, OrFail, Result, fail, now, since};
 use cryptorun_platform::framed::{FramedPeers, FramedTiming, PeerTarget};
 use cryptorun_platform::https::{HttpsClient, Request};
 use cryptorun_platform::identity::{Class, SpiffeId};
@@ -22,14 +22,15 @@ use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::random::OsRandom;
 use cryptorun_platform::spawn::TokioSpawn;
 use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
-use cryptorun_raft::codec::FrameKind;
-use cryptorun_raft::codec::rpc;
+use cryptorun_raft::codec::{FrameKind, rpc};
 use cryptorun_raft::network::lane;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::sleep;
 
 const HTTP: &[u8] = b"http/1.1";
 const FRAMED: &[u8] = b"cryptorun-framed/1";
@@ -65,80 +66,52 @@ fn ports(site: &Site) -> Vec<Port> {
     ]
 }
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+pub async fn run(arguments: &Arguments) -> Result {
     if !arguments.selects("unauthenticated") {
         return Ok(());
     }
-    verdicts.case("unauthenticated");
-    let world = World::start(arguments, "unauthenticated", &LabConfig::default()).await?;
-    let done = check_invalid_clients(&world, verdicts).await;
-    verdicts.ok_or_fail("the case completes", done);
-    verdicts.case("unauthenticated forwarding");
-    let done = check_forged_forwards(&world, verdicts).await;
-    verdicts.ok_or_fail("the case completes", done);
-    world.stop(verdicts).await;
-    Ok(())
+    begin_case("unauthenticated");
+    launch(&LabConfig::default(), "unauthenticated", arguments, async |world| {
+        ok_or_fail("the case completes", check_invalid_clients(world).await);
+        begin_case("unauthenticated forwarding");
+        check_forged_forwards(world).await
+    })
+    .await
 }
 
-async fn check_invalid_clients(
-    world: &World,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+async fn check_invalid_clients(world: &World) -> Result {
     let credentials = InvalidCredentials::create(world)?;
     for port in ports(world.site(REGIONS[0])?) {
-        let expect_rejection = |response: Result<usize, String>| match response {
-            Ok(bytes) => Err(format!("responded with {bytes} bytes")),
-            Err(cause) => Ok(cause),
-        };
-        let none =
-            check_rejected(&port, "no_certificate", verdicts, "no certificate", async || {
-                expect_rejection(
-                    invalid_clients::connect_without_certificate(port.address, port.protocol).await,
-                )
-            });
-        none.await;
-        let old = check_rejected(&port, "tls_version", verdicts, "TLS 1.2", async || {
-            match invalid_clients::connect_with_tls12(port.address).await {
-                Ok((2, 70)) => Ok("alert protocol_version".to_owned()),
-                Ok((level, alert)) => Err(format!("alert {alert} of level {level}")),
-                Err(cause) => Err(cause),
+        let without_certificate = async {
+            match invalid_clients::connect_without_certificate(port.address, port.protocol).await {
+                Ok(bytes) => fail(format!("responded with {bytes} bytes")),
+                Err(cause) => Ok(cause.to_string()),
             }
-        });
-        old.await;
-        for (client_kind, store, reason) in [
+        };
+        check_rejected(&port, "no_certificate", "no certificate", without_certificate).await;
+        let with_tls12 = async {
+            match invalid_clients::connect_with_tls12(port.address).await? {
+                (2, 70) => Ok("alert protocol_version".to_owned()),
+                (level, alert) => fail(format!("alert {alert} of level {level}")),
+            }
+        };
+        check_rejected(&port, "tls_version", "TLS 1.2", with_tls12).await;
+        let mut clients = vec![
             ("another CA", &credentials.other_ca, "unknown_ca"),
             ("another cluster's name", &credentials.other_cluster, "other_cluster"),
-        ] {
-            let tried = check_rejected(&port, reason, verdicts, client_kind, async || {
-                connect_with(&port, store).await
-            });
-            tried.await;
-        }
+        ];
         if port.protocol == FRAMED && port.name.starts_with("raft") {
-            let text = "a worker's certificate";
-            let tried = check_rejected(&port, "wrong_class", verdicts, text, async || {
-                connect_with(&port, &credentials.worker).await
-            });
-            tried.await;
-            let tried = check_rejected(
-                &port,
-                "wrong_class",
-                verdicts,
-                "a user's certificate",
-                async || connect_with(&port, &credentials.user).await,
-            );
-            tried.await;
+            clients.push(("a worker's certificate", &credentials.worker, "wrong_class"));
+            clients.push(("a user's certificate", &credentials.user, "wrong_class"));
+        }
+        for (client_kind, store, reason) in clients {
+            check_rejected(&port, reason, client_kind, connect_with(&port, store)).await;
         }
     }
-    check_refusals_audited(
-        world,
-        "login",
-        &["unknown_ca: ", "other_cluster: ", "wrong_class: "],
-        verdicts,
-    )
-    .await;
+    check_refusals_audited(world, "login", &["unknown_ca: ", "other_cluster: ", "wrong_class: "])
+        .await;
     let status = world.ana().status().await;
-    verdicts.check("valid clients are still accepted", status.is_ok(), "GET /v1/status");
+    check("valid clients are still accepted", status.is_ok(), "GET /v1/status");
     Ok(())
 }
 
@@ -146,17 +119,16 @@ async fn check_invalid_clients(
 async fn check_rejected(
     port: &Port,
     reason: &str,
-    verdicts: &mut Verdicts,
     client_kind: &str,
-    connect: impl AsyncFnOnce() -> Result<String, String>,
+    connect: impl Future<Output = Result<String>>,
 ) {
     let label = format!("reason=\"{reason}\"");
     let before = metric(port.health, TLS_REFUSED_METRIC, &label).await.unwrap_or(0);
-    let response = connect().await;
+    let response = connect.await;
     let begun = now();
     let mut after = before;
     while after == before && since(begun) < REPORT_TIMEOUT {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
         after = metric(port.health, TLS_REFUSED_METRIC, &label).await.unwrap_or(before);
     }
     let text = match &response {
@@ -166,22 +138,17 @@ async fn check_rejected(
         }
     };
     let name = format!("{client_kind} at the {}", port.name);
-    verdicts.check(&name, response.is_ok() && after > before, text);
+    check(&name, response.is_ok() && after > before, text);
 }
 
 /// Checks that, for each of the `prefixes`, the audit log has a refusal about `subject` whose detail starts with it.
-async fn check_refusals_audited(
-    world: &World,
-    subject: &str,
-    prefixes: &[&str],
-    verdicts: &mut Verdicts,
-) {
+async fn check_refusals_audited(world: &World, subject: &str, prefixes: &[&str]) {
     let path = format!("/v1/audit?about={subject}&limit=1000");
     let begun = now();
     let mut missing = prefixes.to_vec();
     let mut last = String::new();
     while !missing.is_empty() && since(begun) < REPORT_TIMEOUT {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
         match world.ana().get_from_node::<AuditPage>(0, &path).await {
             Ok(page) => {
                 let refused = page.entries.iter().filter(|entry| entry.action == "refused");
@@ -196,15 +163,11 @@ async fn check_refusals_audited(
         true => format!("last entry: {last}"),
         false => format!("no entry with {}; last entry: {last}", missing.join(", ")),
     };
-    verdicts.check(
-        &format!("the audit log records refusals about {subject}"),
-        missing.is_empty(),
-        text,
-    );
+    check(&format!("the audit log records refusals about {subject}"), missing.is_empty(), text);
 }
 
 /// Returns a sample's value from a health port's metrics page, or 0 if the sample is absent.
-async fn metric(health: SocketAddr, name: &str, label: &str) -> Result<u64, String> {
+async fn metric(health: SocketAddr, name: &str, label: &str) -> Result<u64> {
     let page = fetch_page(health, "/metrics").await?;
     let line = page.lines().find(|line| line.starts_with(name) && line.contains(label));
     Ok(line
@@ -222,7 +185,7 @@ struct InvalidCredentials {
 }
 
 impl InvalidCredentials {
-    fn create(world: &World) -> Result<Self, ScenarioError> {
+    fn create(world: &World) -> Result<Self> {
         let folder = world.lab.folder.join("unauthenticated");
         let ours = Authority::load(&world.lab.folder.join("pki").join("authority"))?;
         let domain = ours.trust_domain().to_owned();
@@ -235,7 +198,7 @@ impl InvalidCredentials {
         leaf.write(&ours, &folder.join("other-cluster"))?;
         // The client also trusts the lab's CA, so that the rejection comes from the server.
         let roots = format!("{}{}", other.cert_pem(), ours.cert_pem());
-        std::fs::write(folder.join("other-ca").join("ca.pem"), roots)?;
+        fs::write(folder.join("other-ca").join("ca.pem"), roots)?;
         let store = |path: &Path| TlsStore::load(TlsFiles::in_folder(path));
         Ok(Self {
             other_ca: store(&folder.join("other-ca"))?,
@@ -247,14 +210,14 @@ impl InvalidCredentials {
 }
 
 /// Connects with the certificate in `store`. Returns `Ok` with the cause if the server rejects the connection.
-async fn connect_with(port: &Port, store: &Arc<TlsStore>) -> Result<String, String> {
+async fn connect_with(port: &Port, store: &Arc<TlsStore>) -> Result<String> {
     let expect = Expect::any_of(CLUSTER, &Class::ALL);
     if port.protocol == HTTP {
         let client = HttpsClient::new(store, expect);
         let request = Request::get("/v1/status");
         return match client.send(&port.address.to_string(), request, REQUEST_TIMEOUT).await {
-            Ok(response) => Err(format!("responded with {}", response.status)),
-            Err(error) => Ok(error_chain(&error)),
+            Ok(response) => fail(format!("responded with {}", response.status)),
+            Err(error) => Ok(Failure::from(error).to_string()),
         };
     }
     let peers = framed_client(store, expect, port.address);
@@ -263,7 +226,7 @@ async fn connect_with(port: &Port, store: &Arc<TlsStore>) -> Result<String, Stri
         peers.status().remove(&1).and_then(|status| status.disconnect_reason).unwrap_or_default();
     match called {
         Err(cryptorun_platform::net::CallError::Unreachable) => Ok(cause),
-        other => Err(format!("{other:?}")),
+        other => fail(format!("{other:?}")),
     }
 }
 
@@ -275,31 +238,16 @@ fn framed_client(store: &Arc<TlsStore>, expect: Expect, to: SocketAddr) -> Arc<F
     FramedPeers::new(store, expect, peers, timing, Arc::new(TokioSpawn), Arc::new(OsRandom))
 }
 
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text.push_str(&format!(": {inner}"));
-        cause = inner.source();
-    }
-    text
-}
-
 /// Checks that the leader rejects commands that a valid node forwards in the name of another actor.
-async fn check_forged_forwards(
-    world: &World,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
+async fn check_forged_forwards(world: &World) -> Result {
     let id = world.request_switchover(REGIONS[1]).await?;
-    let status = world.status().await?;
-    let leader = status.at.leader.ok_or_else(|| ScenarioError::new("no leader"))?;
-    let leader = world.site(leader.as_str())?;
-    let forger =
-        REGIONS.iter().find(|region| **region != leader.name).copied().unwrap_or(REGIONS[1]);
+    let leader = world.leader().await?;
+    let Site { name: forger, node, .. } =
+        *world.lab.other_sites(leader.name).next().or_fail("no follower")?;
     let store =
         TlsStore::load(TlsFiles::in_folder(&world.lab.identity_folder(&format!("node-{forger}"))))?;
     let peers = framed_client(&store, Expect::nodes(CLUSTER), leader.node_raft);
-    let disk = disk_id(world, world.site(forger)?.node).await?;
+    let disk = disk_id(world, node).await?;
     let approve = |id: PromotionId| {
         Command::Approve(Approve {
             promotion: id,
@@ -308,106 +256,76 @@ async fn check_forged_forwards(
         })
     };
     let resume = || Command::Unpause(Unpause { scope: warm_scope() });
-    let other = world
-        .lab
-        .sites
-        .iter()
-        .map(|site| site.node)
-        .find(|node| Some(*node) != world.site(forger).ok().map(|site| site.node));
+    let other = world.lab.other_sites(forger).next().or_fail("no other node")?.node;
     let cases = [
         ("an approval in ben's name", Actor::Person("ben".into()), approve(id), "leader_only"),
         ("an approval in the controller's name", Actor::Controller, approve(id), "leader_only"),
-        (
-            "a resume in another node's name",
-            Actor::Node(other.unwrap_or(0)),
-            resume(),
-            "other_node",
-        ),
+        ("a resume in another node's name", Actor::Node(other), resume(), "other_node"),
         ("a resume in the controller's name", Actor::Controller, resume(), "controller"),
     ];
     for (what, actor, command, reason) in cases {
-        let reasons = [reason];
-        let before = refused_forwards(leader, &reasons).await;
+        let label = format!("reason=\"{reason}\"");
+        let count =
+            async || metric(leader.node_health, FORWARDS_REFUSED_METRIC, &label).await.unwrap_or(0);
+        let before = count().await;
         let message = PeerRequest::Propose(Box::new(Propose { actor, request: None, command }));
         let reply = forward_to_leader(&peers, disk, &message).await;
-        let after = refused_forwards(leader, &reasons).await;
+        let after = count().await;
         let refused = matches!(&reply, Ok(PeerReply::Failed(ForwardError::Refused { .. })));
         let text = format!("{reply:?}; {FORWARDS_REFUSED_METRIC} {before} -> {after}");
-        verdicts.check(&format!("{what} from {forger}"), refused && after == before + 1, text);
+        check(&format!("{what} from {forger}"), refused && after == before + 1, text);
     }
     let logged = world.log_of(&leader.node_process_name());
     let lines = logged.lines().filter(|line| line.contains("forwarded command rejected"));
     let lines = lines.count();
-    verdicts.check("the leader logs each forged command", lines >= 4, format!("{lines} lines"));
-    check_refusals_audited(
-        world,
-        &id.to_string(),
-        &["leader_only: approve in the name of ben"],
-        verdicts,
-    )
-    .await;
-    let after = world.promotion(id).await?.promotion;
+    check("the leader logs each forged command", lines >= 4, format!("{lines} lines"));
+    let forged_approval = "leader_only: approve in the name of ben";
+    check_refusals_audited(world, &id.to_string(), &[forged_approval]).await;
+    let after = world.promotion(id).await?;
     let by: Vec<String> = after.approvals.keys().map(ToString::to_string).collect();
     let text = format!("{id} has the approval of {}", by.join(", "));
-    verdicts.check("no forged approval counts", by == ["ana"], text);
+    check("no forged approval counts", by == ["ana"], text);
     let reasons = ["no_certificate", "tls_version", "unknown_ca", "other_cluster", "wrong_class"];
     let logs = ports(world.site(REGIONS[0])?);
-    for process in logs.iter().map(|port| &port.process).collect::<std::collections::BTreeSet<_>>()
-    {
+    for process in logs.iter().map(|port| &port.process).collect::<BTreeSet<_>>() {
         let log = world.log_of(process);
         let lines: Vec<&str> = log.lines().filter(|l| l.contains("connection refused")).collect();
-        let missing: Vec<&str> = reasons
+        let missing = reasons
             .into_iter()
             .filter(|reason| *reason != "wrong_class" || process.starts_with("node"))
             .filter(|reason| !lines.iter().any(|line| line.contains(reason)))
-            .collect();
-        let text = match missing.is_empty() {
-            true => format!("{} lines of refusals in {process}.log", lines.len()),
-            false => format!("not in {process}.log: {}", missing.join(", ")),
-        };
-        verdicts.check("refusals are logged with their reasons", missing.is_empty(), text);
+            .map(|reason| format!("{reason} is not in {process}.log"));
+        let text = format!("{} lines of refusals in {process}.log", lines.len());
+        check_empty("refusals are logged with their reasons", missing, text);
     }
     Ok(())
 }
 
-async fn refused_forwards(leader: &Site, reasons: &[&str]) -> u64 {
-    let mut sum = 0;
-    let reasons: std::collections::BTreeSet<_> = reasons.iter().collect();
-    for reason in reasons {
-        let label = format!("reason=\"{reason}\"");
-        sum += metric(leader.node_health, FORWARDS_REFUSED_METRIC, &label).await.unwrap_or(0);
-    }
-    sum
-}
-
 /// Returns the disk id that a node reports. A compromised node would know its own disk id.
-async fn disk_id(world: &World, node: u64) -> Result<u64, ScenarioError> {
-    let nodes: Vec<NodeSeen> =
-        world.ana().get_from_node(0, "/v1/cluster/nodes").await.map_err(ScenarioError::new)?;
+async fn disk_id(world: &World, node: u64) -> Result<u64> {
+    let nodes: Vec<NodeSeen> = world.ana().get_from_node(0, "/v1/cluster/nodes").await?;
     let disk = nodes.into_iter().find(|seen| seen.node == node).and_then(|n| n.standing?.disk);
     let disk = disk.and_then(|disk| u64::from_str_radix(&disk, 16).ok());
-    disk.ok_or_else(|| ScenarioError::new(format!("node {node} does not report its disk id")))
+    disk.or_fail(format!("node {node} does not report its disk id"))
 }
 
 async fn forward_to_leader(
     peers: &FramedPeers,
     disk: u64,
     message: &PeerRequest,
-) -> Result<PeerReply, String> {
+) -> Result<PeerReply> {
     let mut body = vec![1];
-    serde_json::to_writer(&mut body, message).map_err(|error| error.to_string())?;
-    let framed =
-        rpc::encode_opaque(FrameKind::Forward, &body).map_err(|error| error.to_string())?;
+    serde_json::to_writer(&mut body, message)?;
+    let framed = rpc::encode_opaque(FrameKind::Forward, &body)?;
     // The header has the sender's disk id, and 0 to leave the receiver's unspecified (`docs/formats.md`).
     let message = [&disk.to_be_bytes()[..], &[0; 8], &framed].concat();
     let response = peers
         .call(1, lane::FORWARD, Bytes::from(message), REQUEST_TIMEOUT)
         .await
-        .map_err(|error| format!("{error:?}"))?;
-    let response = rpc::decode_opaque(&response, FrameKind::ForwardResponse)
-        .map_err(|error| error.to_string())?;
+        .or_else(|error| fail(format!("{error:?}")))?;
+    let response = rpc::decode_opaque(&response, FrameKind::ForwardResponse)?;
     match response.split_first() {
-        Some((1, json)) => serde_json::from_slice(json).map_err(|error| error.to_string()),
-        _ => Err("the response has an unexpected version".to_owned()),
+        Some((1, json)) => Ok(serde_json::from_slice(json)?),
+        _ => fail("the response has an unexpected version"),
     }
 }

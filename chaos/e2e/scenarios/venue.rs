@@ -1,9 +1,13 @@
 //! A client for the lab's simulated venue. It injects faults and reads the venue's own trade list, the source of truth.
 
-use crate::world::{ScenarioError, World};
-use cryptorun_core::types::time::WallTime;
+use crate::verdict::check_empty;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_lab::demo::Lab;
 use cryptorun_lab::http;
-use cryptorun_lab::protocol::{ListedTrade, VenueFault, VenueFaultResponse, VenueStatus};
+use cryptorun_lab::probe::{OrFail, Result, fail};
+use cryptorun_lab::protocol::{
+    ListedTrade, VenueChannel, VenueFault, VenueFaultResponse, VenueStatus,
+};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -26,27 +30,44 @@ pub struct RestTrade {
 
 pub struct Venue {
     rest: SocketAddr,
-    control: SocketAddr,
+    pub control: SocketAddr,
 }
 
 impl Venue {
-    pub fn of(world: &World) -> Result<Self, ScenarioError> {
-        let status = world.lab.supervisor.status();
-        let venue = status.iter().find(|process| process.role == "venue");
+    pub fn of(lab: &Lab) -> Result<Self> {
+        let venue = lab.supervisor.status().into_iter().find(|process| process.role == "venue");
         let rest = venue.and_then(|process| process.addresses.get("rest").copied());
-        match (rest, world.lab.venue_control) {
-            (Some(rest), Some(control)) => Ok(Self { rest, control }),
-            _ => Err(ScenarioError::new("the lab has no simulated venue")),
-        }
+        let (rest, control) =
+            rest.zip(lab.venue_control).or_fail("the lab has no simulated venue")?;
+        Ok(Self { rest, control })
     }
 
-    pub async fn inject_fault(&self, fault: &VenueFault) -> Result<(), ScenarioError> {
+    pub async fn inject_fault(&self, fault: &VenueFault) -> Result {
         let _: VenueFaultResponse =
             http::post(self.control, "/fault", fault, REQUEST_TIMEOUT).await?;
         Ok(())
     }
 
-    pub async fn status(&self) -> Result<VenueStatus, ScenarioError> {
+    /// Silences the connections of `client`, or all connections, for `span`. A stall cannot be ended early.
+    pub async fn stall(&self, client: Option<&str>, span: Millis) -> Result {
+        let client = client.map(str::to_owned);
+        self.inject_fault(&VenueFault::Stall { ms: span.0, client }).await
+    }
+
+    /// Drops the next trade frames of `client`, or of all connections.
+    pub async fn drop_trades(&self, client: Option<&str>, frames: u32) -> Result {
+        let client = client.map(str::to_owned);
+        self.inject_fault(&VenueFault::Drop { channel: VenueChannel::Trade, frames, client }).await
+    }
+
+    pub async fn check_rate_limits_kept(&self) -> Result {
+        let exceeded = self.status().await?.limits_exceeded;
+        let exceeded = exceeded.iter().map(|(limit, count)| format!("{limit}: {count} times"));
+        check_empty("no venue's rate limit is exceeded", exceeded, "none was exceeded");
+        Ok(())
+    }
+
+    async fn status(&self) -> Result<VenueStatus> {
         Ok(http::get(self.control, "/status", REQUEST_TIMEOUT).await?)
     }
 
@@ -55,7 +76,7 @@ impl Venue {
         &self,
         (venue, symbol): (&str, &str),
         span: &Range<WallTime>,
-    ) -> Result<Vec<ListedTrade>, ScenarioError> {
+    ) -> Result<Vec<ListedTrade>> {
         let (from, to) = (span.start.0 * 1_000, span.end.0 * 1_000);
         let path = format!("/trades?venue={venue}&symbol={symbol}&from_us={from}&to_us={to}");
         let mut listed: Vec<ListedTrade> = http::get(self.control, &path, REQUEST_TIMEOUT).await?;
@@ -64,20 +85,15 @@ impl Venue {
     }
 
     /// Returns all trades of a symbol since `from_ms`, by paging through the venue's REST history.
-    pub async fn trades(
-        &self,
-        symbol: &str,
-        from_ms: u64,
-    ) -> Result<Vec<RestTrade>, ScenarioError> {
-        let malformed = |what: &str| ScenarioError::new(format!("the venue's history has {what}"));
+    pub async fn trades(&self, symbol: &str, from_ms: u64) -> Result<Vec<RestTrade>> {
         let mut found = Vec::new();
         let mut since = format!("{}", u128::from(from_ms) * 1_000_000 - 1);
         loop {
             let path = format!("/0/public/Trades?pair={symbol}&since={since}&count=1000");
             let page: Value = http::get(self.rest, &path, REQUEST_TIMEOUT).await?;
-            let result = page["result"].as_object().ok_or_else(|| malformed("no result"))?;
+            let result = page["result"].as_object().or_fail("the venue's history has no result")?;
             let rows = result.values().find_map(Value::as_array);
-            let rows = rows.ok_or_else(|| malformed("no trades"))?;
+            let rows = rows.or_fail("the venue's history has no trades")?;
             for row in rows {
                 let listed = || {
                     Some(RestTrade {
@@ -87,24 +103,23 @@ impl Venue {
                         second: row[2].as_f64()? as u64, // An `f64` represents whole seconds exactly.
                     })
                 };
-                found.push(
-                    listed().ok_or_else(|| malformed("a trade without a time, id or price"))?,
-                );
+                found.push(listed().or_fail("the venue's history has an incomplete trade")?);
             }
             if rows.is_empty() {
                 return Ok(found);
             }
-            since = result["last"].as_str().ok_or_else(|| malformed("no cursor"))?.to_owned();
+            since =
+                result["last"].as_str().or_fail("the venue's history has no cursor")?.to_owned();
         }
     }
 }
 
 /// Parses a decimal with at most eight places into units of 10^-8.
-pub fn parse_units(text: &str) -> Result<u128, String> {
+pub fn parse_units(text: &str) -> Result<u128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = format!("{whole}{fraction:0<8}");
     match digits.parse() {
         Ok(units) if fraction.len() <= 8 => Ok(units),
-        _ => Err(format!("'{text}' is not a valid quantity")),
+        _ => fail(format!("'{text}' is not a valid quantity")),
     }
 }

@@ -1,94 +1,96 @@
-//! Counts check results, and prints each result with its evidence as soon as it is known.
+//! Prints the result of each check with its evidence as soon as it is known, and counts the results for the exit code.
 
+use cryptorun_lab::demo::report::Invariant;
+use cryptorun_lab::probe::Result;
 use std::fmt::Display;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-static SKIPPED: AtomicBool = AtomicBool::new(false);
+static TALLY: Mutex<Tally> = Mutex::new(Tally {
+    passed: 0,
+    failed: 0,
+    has_skipped: false,
+    case: String::new(),
+    has_case_failed: false,
+});
+
+/// The results of this run so far.
+pub struct Tally {
+    pub passed: usize,
+    pub failed: usize,
+    pub has_skipped: bool,
+    case: String,
+    has_case_failed: bool,
+}
+
+pub fn tally() -> MutexGuard<'static, Tally> {
+    TALLY.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Reports checks that cannot run here. The run then does not count as passed.
 pub fn skip(reason: impl Display) {
     println!("SKIPPED: {reason}");
-    SKIPPED.store(true, Ordering::Relaxed);
+    tally().has_skipped = true;
 }
 
-/// Returns whether [`skip`] was called.
-pub fn has_skipped() -> bool {
-    SKIPPED.load(Ordering::Relaxed)
+/// Starts a new case. Later checks are reported under its name.
+pub fn begin_case(name: &str) {
+    tally().has_case_failed = false;
+    begin_part(name);
 }
 
-/// The pass and failure counts of a run.
-#[derive(Default)]
-pub struct Verdicts {
-    passed: usize,
-    failed: usize,
-    case: String,
-    failed_in_case: usize,
+/// Starts another part of the same case. Earlier failures still count for the case, so its lab folder is kept.
+pub fn begin_part(name: &str) {
+    name.clone_into(&mut tally().case);
+    println!("\n== {name}");
 }
 
-impl Verdicts {
-    /// Starts a new case. Later checks are reported under its name.
-    pub fn case(&mut self, name: impl Into<String>) {
-        self.failed_in_case = 0;
-        self.part(name);
-    }
+pub fn has_case_failed() -> bool {
+    tally().has_case_failed
+}
 
-    /// Starts another part of the same case. Earlier failures still count for the case, so its lab folder is kept.
-    pub fn part(&mut self, name: impl Into<String>) {
-        self.case = name.into();
-        println!("\n== {}", self.case);
+/// Records and prints the result of one check.
+pub fn check(name: &str, passed: bool, evidence: impl Display) {
+    let mut tally = tally();
+    match passed {
+        true => tally.passed += 1,
+        false => tally.failed += 1,
     }
+    tally.has_case_failed |= !passed;
+    println!("{}  {}: {name}: {evidence}", if passed { "pass" } else { "FAIL" }, tally.case);
+}
 
-    /// Returns whether all checks of the current case have passed.
-    pub fn case_is_clean(&self) -> bool {
-        self.failed_in_case == 0
+/// Checks that `result` is `Ok`. Its value or its error is the evidence.
+pub fn check_ok(name: &str, result: Result<impl Display>) {
+    match result {
+        Ok(evidence) => check(name, true, evidence),
+        Err(failure) => check(name, false, failure),
     }
+}
 
-    /// Records and prints the result of one check.
-    pub fn check(&mut self, name: &str, passed: bool, evidence: impl Display) {
-        let label = if passed { "pass" } else { "FAIL" };
-        match passed {
-            true => self.passed += 1,
-            false => {
-                self.failed += 1;
-                self.failed_in_case += 1;
-            }
-        }
-        println!("{label}  {}: {name}: {evidence}", self.case);
+/// Checks that `problems` is empty. Prints the first five problems, or `otherwise` if there are none.
+pub fn check_empty<T: Display>(
+    name: &str,
+    problems: impl IntoIterator<Item = T>,
+    otherwise: impl Display,
+) {
+    let problems: Vec<String> = problems.into_iter().map(|it| it.to_string()).collect();
+    match problems.len() {
+        0 => check(name, true, otherwise),
+        count => check(name, false, format!("{count}: {}", problems[..count.min(5)].join("; "))),
     }
+}
 
-    /// Checks that `problems` is empty. Prints the first five problems, or `otherwise` if there are none.
-    pub fn check_empty<T: Display>(
-        &mut self,
-        name: &str,
-        problems: impl IntoIterator<Item = T>,
-        otherwise: impl Display,
-    ) {
-        let problems: Vec<String> = problems.into_iter().map(|it| it.to_string()).collect();
-        match problems.len() {
-            0 => self.check(name, true, otherwise),
-            count => {
-                self.check(name, false, format!("{count}: {}", problems[..count.min(5)].join("; ")))
-            }
-        }
-    }
+/// Records the result of one of the demo's invariants.
+pub fn check_invariant(invariant: Invariant) {
+    check(invariant.name, invariant.holds, invariant.evidence);
+}
 
-    /// Returns the `Ok` value, or records the error as a failed check. A check that could not run has failed.
-    pub fn ok_or_fail<T>(&mut self, name: &str, found: Result<T, impl Display>) -> Option<T> {
-        match found {
-            Ok(found) => Some(found),
-            Err(reason) => {
-                self.check(name, false, reason);
-                None
-            }
-        }
-    }
+/// Returns the `Ok` value, or records the error as a failed check. A check that could not run has failed.
+pub fn ok_or_fail<T>(name: &str, result: Result<T>) -> Option<T> {
+    result.inspect_err(|failure| check(name, false, failure)).ok()
+}
 
-    /// Prints an informational line that does not count as a check.
-    pub fn note(&self, text: impl Display) {
-        println!("      {text}");
-    }
-
-    pub fn count(&self) -> (usize, usize) {
-        (self.passed, self.failed)
-    }
+/// Prints an informational line that does not count as a check.
+pub fn note(text: impl Display) {
+    println!("      {text}");
 }

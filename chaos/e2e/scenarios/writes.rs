@@ -1,21 +1,25 @@
 //! A write workload. Each write is retried under its own idempotency key until it gets a response, and can later be
 //! verified on every node.
 
-use crate::verdict::Verdicts;
-use crate::world::{ScenarioError, World, now, since, warm_eu};
+use crate::verdict::check_empty;
+use crate::world::{World, warm_eu};
 use cryptorun_core::model::record::Request as Remembered;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, PauseRequest};
-use cryptorun_lab::demo::layout::REGIONS;
-use cryptorun_lab::demo::operator::Operator;
+use cryptorun_lab::demo::REGIONS;
+use cryptorun_lab::probe::{OrFail, Result, fail, now, since};
 use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt, stream};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::sleep;
 
 /// The maximum number of writes. The log retains at least this many keys per user, and older keys cannot be looked up.
 const KEYS_MAX: usize = 900;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Millis = Millis::secs(30);
+const PAUSE_DURATION: Millis = Millis::secs(60);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Pace {
@@ -44,114 +48,110 @@ pub struct WriteAck {
     pub retried: bool,
 }
 
-/// Writes until `finished` is set or the keys are used up. Returns the acknowledged writes.
-pub async fn run_writers(
-    ana: &Operator,
-    name: &str,
-    pace: Pace,
-    finished: &Cell<bool>,
-) -> Result<AcknowledgedWrites, ScenarioError> {
-    let clients = pace.clients();
-    let each = (0..clients).map(|n| run_client(ana, format!("{name}-c{n}"), n, pace, finished));
-    let mut all = AcknowledgedWrites::new();
-    for acknowledged in join_all(each).await {
-        all.extend(acknowledged?);
-    }
-    Ok(all)
+pub struct WriteOutcome {
+    /// `None` if no node responded in time, so that the write may or may not have been applied.
+    pub ack: Option<WriteAck>,
+    pub retries: usize,
 }
 
-async fn run_client(
-    ana: &Operator,
-    name: String,
-    first: usize,
+/// Runs `act` while clients write, until it ends or the keys are used up. Returns its result and the acknowledged writes.
+pub async fn under_load<T>(
+    world: &World,
+    name: &str,
     pace: Pace,
-    finished: &Cell<bool>,
-) -> Result<AcknowledgedWrites, ScenarioError> {
-    let mut acknowledged = AcknowledgedWrites::new();
-    for n in 0..KEYS_MAX / pace.clients() {
-        if finished.get() {
-            break;
-        }
-        let key = format!("{name}-{n}");
-        let body = serde_json::to_vec(&PauseRequest {
-            tier: warm_eu().tier,
-            group: warm_eu().group.to_string(),
-            reason: key.clone(),
-            for_ms: 60_000,
-        })?;
-        let begun = now();
-        for attempt in 0.. {
-            let endpoint = (first + attempt) % REGIONS.len();
-            match ana.post(endpoint, "/v1/pauses", &key, body.clone()).await {
-                Ok((200, response)) => {
-                    let Accepted { index, .. } = serde_json::from_slice(&response)?;
-                    acknowledged.insert(key, WriteAck { index, retried: attempt > 0 });
-                    break;
-                }
-                Ok((status, response)) if (400..500).contains(&status) && status != 429 => {
-                    let error = String::from_utf8_lossy(&response).into_owned();
-                    return Err(ScenarioError::new(format!("{key} was refused: {status} {error}")));
-                }
-                Ok(_) | Err(_) if now() - begun > WRITE_TIMEOUT => {
-                    return Err(ScenarioError::new(format!(
-                        "{key} got no response in {}",
-                        since(begun)
-                    )));
-                }
-                // The node is shutting down, in an election, or dead. Try the next node.
-                Ok(_) | Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+    act: impl Future<Output = Result<T>>,
+) -> Result<(T, AcknowledgedWrites)> {
+    let finished = Cell::new(false);
+    let act = act.inspect(|_| finished.set(true));
+    let clients = (0..pace.clients()).map(|n| run_client(world, name, n, pace, &finished));
+    let (clients, result) = tokio::join!(join_all(clients), act);
+    let (result, clients) = (result?, clients.into_iter().collect::<Result<Vec<_>>>()?);
+    Ok((result, clients.into_iter().flatten().collect()))
+}
+
+/// Pauses `warm/eu` for `pause`, with `key` as the reason and as the idempotency key. Tries the nodes in turn.
+///
+/// Fails if a node refuses the write.
+pub async fn write(
+    world: &World,
+    key: &str,
+    first_node: usize,
+    pause: Millis,
+    timeout: Millis,
+) -> Result<WriteOutcome> {
+    let (tier, group) = (warm_eu().tier, warm_eu().group.to_string());
+    let request = PauseRequest { tier, group, reason: key.to_owned(), for_ms: pause.0 };
+    let (body, begun, mut retries) = (serde_json::to_vec(&request)?, now(), 0);
+    loop {
+        let node = (first_node + retries) % REGIONS.len();
+        match world.ana().post(node, "/v1/pauses", key, body.clone()).await {
+            Ok((200, response)) => {
+                let Accepted { index, .. } = serde_json::from_slice(&response)?;
+                let ack = Some(WriteAck { index, retried: retries > 0 });
+                return Ok(WriteOutcome { ack, retries });
             }
+            Ok((status, response)) if (400..500).contains(&status) && status != 429 => {
+                let error = String::from_utf8_lossy(&response);
+                return fail(format!("{key} was refused: {status} {error}"));
+            }
+            _ if since(begun) > timeout => return Ok(WriteOutcome { ack: None, retries }),
+            // The node is shutting down, in an election, or dead. Try the next node.
+            _ => sleep(RETRY_DELAY).await,
         }
-        if let Pace::Every(pause) = pace {
-            tokio::time::sleep(pause).await;
-        }
+        retries += 1;
     }
-    Ok(acknowledged)
 }
 
 /// Checks that at least one write was acknowledged, and that all three nodes have each write at its acknowledged index.
-pub async fn check_writes_durable(
+pub async fn check_writes_durable(world: &World, acknowledged: &AcknowledgedWrites) {
+    let mut lost = find_lost_writes(world, acknowledged, 1).await;
+    lost.extend(acknowledged.is_empty().then(|| "no write was acknowledged".to_owned()));
+    let text = format!("{} writes, each on three nodes", acknowledged.len());
+    check_empty("every acknowledged write is on all nodes", lost, text);
+}
+
+/// Returns a message for each write that a node lacks or has at the wrong index. Looks up `concurrency` writes at once.
+pub async fn find_lost_writes(
     world: &World,
     acknowledged: &AcknowledgedWrites,
-    verdicts: &mut Verdicts,
-) -> Result<(), ScenarioError> {
-    let lost = find_lost_writes(world, acknowledged).await?;
-    let text = match lost.first() {
-        None => format!("{} writes, each on three nodes", acknowledged.len()),
-        Some(first) => format!("{} of {} are missing: {first}", lost.len(), acknowledged.len()),
-    };
-    verdicts.check(
-        "every acknowledged write is on all nodes",
-        lost.is_empty() && !acknowledged.is_empty(),
-        text,
-    );
+    concurrency: usize,
+) -> Vec<String> {
+    let last = acknowledged.values().map(|ack| ack.index).max().unwrap_or(0);
+    let lookups = stream::iter(acknowledged).map(|(key, ack)| look_up(world, key, *ack, last));
+    let results: Vec<Result> = lookups.buffer_unordered(concurrency).collect().await;
+    results.into_iter().filter_map(|result| Some(result.err()?.to_string())).collect()
+}
+
+async fn look_up(world: &World, key: &str, ack: WriteAck, wait_index: u64) -> Result {
+    let path = format!("/v1/requests/{key}?consistency=stale&wait_index={wait_index}");
+    for (node, region) in REGIONS.iter().enumerate() {
+        let found = world.ana().get_from_node::<Remembered>(node, &path).await.map(|it| it.index);
+        if !found.as_ref().is_ok_and(|at| *at == ack.index || ack.retried && *at < ack.index) {
+            return fail(format!(
+                "{key} was acknowledged at {}, {region} has {found:?}",
+                ack.index
+            ));
+        }
+    }
     Ok(())
 }
 
-/// Returns a message for each write that a node lacks or has at the wrong index.
-async fn find_lost_writes(
+async fn run_client(
     world: &World,
-    acknowledged: &AcknowledgedWrites,
-) -> Result<Vec<String>, ScenarioError> {
-    let last = acknowledged.values().map(|acknowledged| acknowledged.index).max().unwrap_or(0);
-    let mut lost = Vec::new();
-    for (key, acknowledged) in acknowledged {
-        for (endpoint, region) in REGIONS.iter().enumerate() {
-            let path = format!("/v1/requests/{key}?consistency=stale&wait_index={last}");
-            let found: Result<Remembered, String> =
-                world.ana().get_from_node(endpoint, &path).await;
-            match found {
-                Ok(found) if found.index == acknowledged.index => {}
-                Ok(found) if acknowledged.retried && found.index < acknowledged.index => {}
-                Ok(found) => lost.push(format!(
-                    "{key} was acknowledged at index {}, {region} has it at {}",
-                    acknowledged.index, found.index
-                )),
-                Err(error) => {
-                    lost.push(format!("{key} of index {}: {region}: {error}", acknowledged.index))
-                }
-            }
+    name: &str,
+    client: usize,
+    pace: Pace,
+    finished: &Cell<bool>,
+) -> Result<AcknowledgedWrites> {
+    let mut acknowledged = AcknowledgedWrites::new();
+    for n in (0..KEYS_MAX / pace.clients()).take_while(|_| !finished.get()) {
+        let key = format!("{name}-c{client}-{n}");
+        let ack = write(world, &key, client, PAUSE_DURATION, WRITE_TIMEOUT).await?.ack;
+        let ack = ack.or_fail(format!("{key} got no response in {WRITE_TIMEOUT}"))?;
+        acknowledged.insert(key, ack);
+        if let Pace::Every(pause) = pace {
+            sleep(pause).await;
         }
     }
-    Ok(lost)
+    Ok(acknowledged)
 }

@@ -20,7 +20,7 @@ pub async fn import(lab: &Lab) -> Result<(), DemoError> {
     let live: DataTrades = ana
         .get_from_worker(&lab.sites[0].worker_api.to_string(), "/v1/data/trades")
         .await
-        .map_err(failed)?;
+        .map_err(|error| failed(error.to_string()))?;
     let firsts: BTreeMap<_, _> =
         live.rows.iter().rev().map(|it| ((&it.venue, &it.symbol), it)).collect();
     let mut csv = "venue,symbol,time,price,quantity\n".to_owned();

@@ -40,10 +40,12 @@ const MARKER_FILE: &str = "cryptorun-demo";
 pub const BASE_PORT: u16 = 17_400;
 /// The default of `lab venue --pairs`, and the only number of pairs that the first release can simulate.
 pub const RELEASED_PAIRS: u16 = 2;
-const PORT_COUNT: u16 = 64;
+/// The size of a lab's port block.
+pub const PORT_COUNT: u16 = 64;
+/// The position in the block of the first port that the lab itself never uses.
+const SPARE_PORTS_OFFSET: u16 = 50;
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 const LOG_BYTES_MAX: u64 = 16 << 20;
-const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 /// The addresses of one region's node and worker.
 #[derive(Clone, Debug)]
@@ -186,6 +188,21 @@ impl Lab {
         self.sites.iter().find(|site| site.name == region)
     }
 
+    /// Returns the sites other than `region`, in the order of [`REGIONS`].
+    pub fn other_sites(&self, region: &str) -> impl Iterator<Item = &Site> {
+        self.sites.iter().filter(move |site| site.name != region)
+    }
+
+    /// Returns a loopback address in the lab's block for an additional server. `index` must be below 14.
+    pub fn spare_address(&self, index: u16) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], self.control.port() + SPARE_PORTS_OFFSET + index))
+    }
+
+    /// Returns the configuration file of a process, or of the cluster if `name` is `cluster`.
+    pub fn config_file(&self, name: &str) -> PathBuf {
+        self.folder.join(format!("{name}.yaml"))
+    }
+
     /// Returns the folder with an identity's certificate, key and CA certificate.
     pub fn identity_folder(&self, name: &str) -> PathBuf {
         self.folder.join("pki").join(name)
@@ -235,56 +252,32 @@ impl Lab {
         }
     }
 
+    /// Returns the settings that run a node or worker in `site`, with the configuration file of `name`.
+    pub fn process_settings(&self, name: &str, role: &str, site: &Site) -> ChildSettings {
+        let config = self.config_file(name).display().to_string();
+        let args = vec![role.to_owned(), "--config".to_owned(), config];
+        let child = ChildSettings::new(name, role, &self.program, args);
+        ChildSettings { region: Some(site.name.to_owned()), ..child }
+    }
+
     /// Builds the list of processes and their stop order: workers, then nodes, then the venue.
     fn plan(&mut self, options: &DemoOptions, venue: VenuePorts) {
-        let file = |name: String| self.folder.join(format!("{name}.yaml")).display().to_string();
-        let addresses = |pairs: &[(&str, SocketAddr)]| -> Addresses {
-            pairs.iter().map(|(purpose, addr)| ((*purpose).to_owned(), *addr)).collect()
+        let addresses = |pairs: [(&str, SocketAddr); 3]| -> Addresses {
+            pairs.map(|(purpose, address)| (purpose.to_owned(), address)).into()
         };
-        let child =
-            |name: String, role: &str, region: Option<&str>, args: Vec<String>| ChildSettings {
-                name,
-                role: role.to_owned(),
-                region: region.map(str::to_owned),
-                program: self.program.clone(),
-                args,
-                env: Vec::new(),
-                addresses: Addresses::new(),
-                restart: true,
-                stop_order: 0,
-                grace: SHUTDOWN_GRACE,
-            };
         let mut plan = Vec::new();
         for site in &self.sites {
-            let node = site.node_process_name();
-            plan.push(ChildSettings {
-                addresses: addresses(&[
-                    ("api", site.node_api),
-                    ("raft", site.node_raft),
-                    ("health", site.node_health),
-                ]),
-                stop_order: 1,
-                ..child(
-                    node.clone(),
-                    "node",
-                    Some(site.name),
-                    vec!["node".into(), "--config".into(), file(node)],
-                )
-            });
-            let worker = site.worker_process_name();
-            plan.push(ChildSettings {
-                addresses: addresses(&[
-                    ("api", site.worker_api),
-                    ("data", site.worker_data),
-                    ("health", site.worker_health),
-                ]),
-                ..child(
-                    worker.clone(),
-                    "worker",
-                    Some(site.name),
-                    vec!["worker".into(), "--config".into(), file(worker)],
-                )
-            });
+            let node =
+                [("api", site.node_api), ("raft", site.node_raft), ("health", site.node_health)];
+            let worker = [
+                ("api", site.worker_api),
+                ("data", site.worker_data),
+                ("health", site.worker_health),
+            ];
+            for (role, listens, stop_order) in [("node", node, 1), ("worker", worker, 0)] {
+                let child = self.process_settings(&format!("{role}-{}", site.name), role, site);
+                plan.push(ChildSettings { addresses: addresses(listens), stop_order, ..child });
+            }
         }
         if !options.live {
             let mut args: Vec<String> = ["lab", "venue", "--websocket"].map(str::to_owned).to_vec();
@@ -299,15 +292,10 @@ impl Lab {
             if let Some(frames) = &options.frames {
                 args.extend(["--frames".into(), frames.display().to_string()]);
             }
-            plan.push(ChildSettings {
-                addresses: addresses(&[
-                    ("websocket", venue.websocket),
-                    ("rest", venue.rest),
-                    ("control", venue.control),
-                ]),
-                stop_order: 2,
-                ..child("venue-kraken".into(), "venue", None, args)
-            });
+            let listens =
+                [("websocket", venue.websocket), ("rest", venue.rest), ("control", venue.control)];
+            let child = ChildSettings::new("venue-kraken", "venue", &self.program, args);
+            plan.push(ChildSettings { addresses: addresses(listens), stop_order: 2, ..child });
         }
         self.plan = plan;
     }

@@ -9,11 +9,12 @@ use cryptorun_core::wire::{
     Status,
 };
 use cryptorun_platform::boxed;
-use cryptorun_platform::https::{HttpsClient, Request};
+use cryptorun_platform::https::{HttpError, HttpsClient, Request};
 use cryptorun_platform::identity::Class;
 use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
 use hyper::Method;
 use serde::de::DeserializeOwned;
+use std::fmt;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,11 +34,29 @@ pub struct Operator {
     program: PathBuf,
 }
 
+/// A failed API request.
+#[derive(Debug, thiserror::Error)]
+pub enum OperatorError {
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    /// The server responded with an error status, or with a body that cannot be parsed.
+    #[error("{path} at {endpoint}: {problem}")]
+    BadResponse { path: String, endpoint: String, problem: String },
+    #[error("there is no such node")]
+    NoSuchNode,
+}
+
 pub struct CommandOutput {
     /// The exit code, as documented in `docs/cli.md`.
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
+}
+
+impl fmt::Display for CommandOutput {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "exit {}: {}{}", self.code, self.stdout, self.stderr)
+    }
 }
 
 impl Operator {
@@ -79,17 +98,19 @@ impl Operator {
         client: &HttpsClient,
         endpoint: &str,
         path: &str,
-    ) -> Result<A, String> {
+    ) -> Result<A, OperatorError> {
         self.reload_credentials();
-        let response = client
-            .send(endpoint, Request::get(path), REQUEST_TIMEOUT)
-            .await
-            .map_err(|e| e.to_string())?;
+        let response = client.send(endpoint, Request::get(path), REQUEST_TIMEOUT).await?;
+        let bad = |problem| OperatorError::BadResponse {
+            path: path.to_owned(),
+            endpoint: endpoint.to_owned(),
+            problem,
+        };
         if !response.status.is_success() {
             let body = String::from_utf8_lossy(&response.body);
-            return Err(format!("{path} at {endpoint}: {} {body}", response.status));
+            return Err(bad(format!("{} {body}", response.status)));
         }
-        serde_json::from_slice(&response.body).map_err(|e| format!("{path} at {endpoint}: {e}"))
+        serde_json::from_slice(&response.body).map_err(|error| bad(error.to_string()))
     }
 
     /// Reloads changed certificate files, as the CLI does on each run. If they are invalid, the old credentials stay in
@@ -102,13 +123,13 @@ impl Operator {
         &self,
         worker: &str,
         path: &str,
-    ) -> Result<A, String> {
+    ) -> Result<A, OperatorError> {
         self.get(&self.workers, worker, path).await
     }
 
     /// Sends a GET request to each node in turn until one succeeds.
-    async fn get_from_any_node<A: DeserializeOwned>(&self, path: &str) -> Result<A, String> {
-        let mut last = String::new();
+    async fn get_from_any_node<A: DeserializeOwned>(&self, path: &str) -> Result<A, OperatorError> {
+        let mut last = OperatorError::NoSuchNode;
         for endpoint in &self.endpoints {
             match self.get(&self.nodes, endpoint, path).await {
                 Ok(response) => return Ok(response),
@@ -123,8 +144,8 @@ impl Operator {
         &self,
         endpoint: usize,
         path: &str,
-    ) -> Result<A, String> {
-        let endpoint = self.endpoints.get(endpoint).ok_or("there is no such node")?;
+    ) -> Result<A, OperatorError> {
+        let endpoint = self.endpoints.get(endpoint).ok_or(OperatorError::NoSuchNode)?;
         self.get(&self.nodes, endpoint, path).await
     }
 
@@ -136,38 +157,37 @@ impl Operator {
         path: &str,
         key: &str,
         body: Vec<u8>,
-    ) -> Result<(u16, Bytes), String> {
-        let endpoint = self.endpoints.get(endpoint).ok_or("there is no such node")?;
+    ) -> Result<(u16, Bytes), OperatorError> {
+        let endpoint = self.endpoints.get(endpoint).ok_or(OperatorError::NoSuchNode)?;
         let request = Request::json(Method::POST, path, body).header("idempotency-key", key);
         self.reload_credentials();
-        let response =
-            self.nodes.send(endpoint, request, REQUEST_TIMEOUT).await.map_err(|e| e.to_string())?;
+        let response = self.nodes.send(endpoint, request, REQUEST_TIMEOUT).await?;
         Ok((response.status.as_u16(), response.body))
     }
 
     #[boxed]
-    pub async fn status(&self) -> Result<Status, String> {
+    pub async fn status(&self) -> Result<Status, OperatorError> {
         self.get_from_any_node("/v1/status").await
     }
 
     #[boxed]
-    pub async fn regions(&self) -> Result<Vec<RegionStatus>, String> {
+    pub async fn regions(&self) -> Result<Vec<RegionStatus>, OperatorError> {
         self.get_from_any_node("/v1/regions").await
     }
 
     #[boxed]
-    pub async fn promotions(&self) -> Result<Vec<PromotionStatus>, String> {
+    pub async fn promotions(&self) -> Result<Vec<PromotionStatus>, OperatorError> {
         self.get_from_any_node("/v1/promotions").await
     }
 
     #[boxed]
-    pub async fn explain(&self, tier: &str, target: &str) -> Result<Explanation, String> {
+    pub async fn explain(&self, tier: &str, target: &str) -> Result<Explanation, OperatorError> {
         self.get_from_any_node(&format!("/v1/explain?tier={tier}&target={target}")).await
     }
 
     /// Fetches the whole audit log, page by page.
     #[boxed]
-    pub async fn audit(&self) -> Result<AuditPage, String> {
+    pub async fn audit(&self) -> Result<AuditPage, OperatorError> {
         let mut all: AuditPage = self.get_from_any_node("/v1/audit?from=1&limit=1000").await?;
         while all.entries.last().is_some_and(|last| last.seq < all.end.seq) {
             let from = all.entries.last().map_or(1, |last| last.seq + 1);
@@ -188,7 +208,7 @@ impl Operator {
         &self,
         endpoint: &str,
         consistency: Consistency,
-    ) -> Result<ClusterStatus, String> {
+    ) -> Result<ClusterStatus, OperatorError> {
         let word = match consistency {
             Consistency::Linearizable => "linearizable",
             Consistency::Lease => "lease",
@@ -199,7 +219,7 @@ impl Operator {
 
     /// Returns the journal of the writes that a worker's sink accepted and rejected.
     #[boxed]
-    pub async fn journal(&self, worker: &str, scope: &ScopeId) -> Result<Journal, String> {
+    pub async fn journal(&self, worker: &str, scope: &ScopeId) -> Result<Journal, OperatorError> {
         self.get_from_worker(worker, &format!("/v1/journal?scope={scope}")).await
     }
 

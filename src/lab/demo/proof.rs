@@ -5,6 +5,7 @@
 
 use super::operator::Operator;
 use super::report::Invariant;
+use super::stages::{stage_error, warm_scope};
 use super::tiers;
 use super::{DemoError, layout::Lab};
 use cryptorun_core::model::audit;
@@ -38,10 +39,6 @@ pub struct ProofEvidence {
     pub tokens_around_cut: TokensAroundCut,
 }
 
-fn warm_scope() -> ScopeId {
-    ScopeId::new(Tier::Warm, "global")
-}
-
 /// Collects the cluster status, promotions, journals and process restarts.
 #[boxed]
 pub async fn gather(
@@ -49,13 +46,13 @@ pub async fn gather(
     ana: &Operator,
     tokens_around_cut: TokensAroundCut,
 ) -> Result<ProofEvidence, DemoError> {
-    let stage = |what: String| DemoError::Stage { stage: "proof", what };
+    let stage = |error| stage_error("proof", error);
     let mut journals = BTreeMap::new();
     for site in &lab.sites {
         let journal = ana
             .journal(&site.worker_api.to_string(), &warm_scope())
             .await
-            .map_err(|e| stage(format!("no journal of {}: {e}", site.name)))?;
+            .map_err(|e| stage_error("proof", format!("no journal of {}: {e}", site.name)))?;
         journals.insert(site.name.to_owned(), journal);
     }
     let crashes = lab
@@ -101,6 +98,20 @@ pub async fn check_invariants(
 
 fn invariant(name: &'static str, holds: bool, evidence: String) -> Invariant {
     Invariant { name, holds, evidence }
+}
+
+/// Returns an invariant that holds if there are no `violations`. Its evidence is `if_none`, or `label` and their list.
+fn no_violations(
+    name: &'static str,
+    label: &str,
+    violations: impl IntoIterator<Item = impl ToString>,
+    if_none: String,
+) -> Invariant {
+    let violations: Vec<String> = violations.into_iter().map(|it| it.to_string()).collect();
+    match violations.is_empty() {
+        true => invariant(name, true, if_none),
+        false => invariant(name, false, format!("{label}{}", violations.join(", "))),
+    }
 }
 
 /// Returns the visible ranges of all sinks, each with its region.
@@ -175,21 +186,13 @@ pub fn nothing_visible_after_a_higher_token(visible: &[(String, JournalRange)]) 
 }
 
 fn tokens_only_grow(evidence: &ProofEvidence) -> Invariant {
-    let shrunk: Vec<String> = evidence
-        .journals
-        .iter()
-        .filter(|(_, journal)| {
-            let accepted = |r: &&JournalRange| matches!(r.fate, Fate::Visible | Fate::Replicated);
-            !journal.ranges.iter().filter(accepted).map(|range| range.token).is_sorted()
-        })
-        .map(|(region, _)| region.clone())
-        .collect();
+    let shrunk = evidence.journals.iter().filter(|(_, journal)| {
+        let accepted = |r: &&JournalRange| matches!(r.fate, Fate::Visible | Fate::Replicated);
+        !journal.ranges.iter().filter(accepted).map(|range| range.token).is_sorted()
+    });
     let highest = evidence.status.scopes.iter().map(|s| s.token).max().unwrap_or_default();
-    let text = match shrunk.is_empty() {
-        true => format!("up to {highest} in {} journals", evidence.journals.len()),
-        false => format!("not in {}", shrunk.join(", ")),
-    };
-    invariant("tokens only grow", shrunk.is_empty(), text)
+    let text = format!("up to {highest} in {} journals", evidence.journals.len());
+    no_violations("tokens only grow", "not in ", shrunk.map(|(region, _)| region), text)
 }
 
 fn promotions_had_two_approvals(evidence: &ProofEvidence) -> Invariant {
@@ -202,30 +205,16 @@ fn promotions_had_two_approvals(evidence: &ProofEvidence) -> Invariant {
     };
     let moved = evidence.promotions.iter().filter(needs_approval);
     let moved: Vec<_> = moved.filter(|p| p.promotion.is_past_grant()).collect();
-    let under_approved: Vec<String> = moved
-        .iter()
-        .filter(|p| p.promotion.approvals.len() < 2)
-        .map(|p| p.promotion.id.to_string())
-        .collect();
-    let text = match under_approved.is_empty() {
-        true => format!("{} moves that needed approval, each with two people", moved.len()),
-        false => format!("without two people: {}", under_approved.join(", ")),
-    };
-    invariant("nothing moved without people", under_approved.is_empty() && !moved.is_empty(), text)
+    let lacking = moved.iter().filter(|p| p.promotion.approvals.len() < 2).map(|p| p.promotion.id);
+    let text = format!("{} moves that needed approval, each with two people", moved.len());
+    let all = no_violations("nothing moved without people", "without two people: ", lacking, text);
+    Invariant { holds: all.holds && !moved.is_empty(), ..all }
 }
 
 fn promotions_end(evidence: &ProofEvidence) -> Invariant {
-    let open: Vec<String> = evidence
-        .promotions
-        .iter()
-        .filter(|p| p.promotion.is_open())
-        .map(|p| p.promotion.id.to_string())
-        .collect();
-    let text = match open.is_empty() {
-        true => format!("{} promotions, all ended", evidence.promotions.len()),
-        false => format!("still open: {}", open.join(", ")),
-    };
-    invariant("every promotion ends", open.is_empty(), text)
+    let open = evidence.promotions.iter().filter(|p| p.promotion.is_open()).map(|p| p.promotion.id);
+    let text = format!("{} promotions, all ended", evidence.promotions.len());
+    no_violations("every promotion ends", "still open: ", open, text)
 }
 
 fn link_cut_moves_no_lease(evidence: &ProofEvidence) -> Invariant {
@@ -254,49 +243,27 @@ fn forks_are_kept(evidence: &ProofEvidence) -> Invariant {
             }
         }
     }
-    let text = match missing.is_empty() {
-        true => format!("{kept} ranges cut off, all in named forks"),
-        false => format!("not kept: {}", missing.join(", ")),
-    };
-    invariant("forks are kept", missing.is_empty(), text)
+    let text = format!("{kept} ranges cut off, all in named forks");
+    no_violations("forks are kept", "not kept: ", missing, text)
 }
 
 /// Checks that the possible loss was known for every promotion that granted a lease.
 fn promotion_loss_was_known(evidence: &ProofEvidence) -> Invariant {
-    let unknown: Vec<String> = evidence
-        .promotions
-        .iter()
-        .filter(|p| p.promotion.is_past_grant() && !p.promotion.loss.known)
-        .map(|p| p.promotion.id.to_string())
-        .collect();
-    invariant(
-        "nothing lost in silence",
-        unknown.is_empty(),
-        match unknown.is_empty() {
-            true => "every move had its loss listed beforehand".to_owned(),
-            false => format!("loss unknown: {}", unknown.join(", ")),
-        },
-    )
+    let promotions = evidence.promotions.iter().map(|p| &p.promotion);
+    let unknown = promotions.filter(|p| p.is_past_grant() && !p.loss.known).map(|p| p.id);
+    let text = "every move had its loss listed beforehand".to_owned();
+    no_violations("nothing lost in silence", "loss unknown: ", unknown, text)
 }
 
 fn eu_data_stays_resident(evidence: &ProofEvidence) -> Invariant {
     let eu = ScopeId::new(Tier::Warm, "eu");
     let scope = evidence.status.scopes.iter().find(|scope| scope.scope == eu);
-    let outside: Vec<String> = scope
-        .map(|scope| scope.regions.keys().filter(|r| r.as_str() != "eu-west-1"))
-        .into_iter()
-        .flatten()
-        .map(ToString::to_string)
-        .collect();
+    let regions = scope.into_iter().flat_map(|scope| scope.regions.keys());
+    let outside = regions.filter(|region| region.as_str() != "eu-west-1");
     let active = scope.is_some_and(|scope| scope.phase == Phase::Active);
-    invariant(
-        "EU data stays in eu-west-1",
-        active && outside.is_empty(),
-        match outside.is_empty() {
-            true => "no sink elsewhere".to_owned(),
-            false => format!("sinks in {}", outside.join(", ")),
-        },
-    )
+    let text = "no sink elsewhere".to_owned();
+    let resident = no_violations("EU data stays in eu-west-1", "sinks in ", outside, text);
+    Invariant { holds: resident.holds && active, ..resident }
 }
 
 #[boxed]
@@ -310,7 +277,7 @@ pub async fn audit_verifies(ana: &Operator) -> Invariant {
         page = ana.audit().await;
     }
     match page {
-        Err(error) => invariant(name, false, error),
+        Err(error) => invariant(name, false, error.to_string()),
         Ok(page) => match audit::verify(Position::START, &page.entries) {
             Ok(end) if end == page.end => {
                 invariant(name, true, format!("{} entries, recomputed here", page.entries.len()))
@@ -338,14 +305,8 @@ pub async fn nodes_agree(lab: &Lab, ana: &Operator) -> Invariant {
         if let Some((index, nodes)) = whole {
             let mut hashes: Vec<&String> = nodes.values().collect();
             hashes.dedup();
-            return invariant(
-                name,
-                hashes.len() == 1,
-                format!(
-                    "at index {index}: {}",
-                    hashes.iter().map(|h| &h[..8]).collect::<Vec<_>>().join(" ")
-                ),
-            );
+            let short = hashes.iter().map(|hash| &hash[..8]).collect::<Vec<_>>().join(" ");
+            return invariant(name, hashes.len() == 1, format!("at index {index}: {short}"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -353,12 +314,6 @@ pub async fn nodes_agree(lab: &Lab, ana: &Operator) -> Invariant {
 }
 
 fn no_process_died(evidence: &ProofEvidence) -> Invariant {
-    invariant(
-        "no process died by itself",
-        evidence.crashes.is_empty(),
-        match evidence.crashes.is_empty() {
-            true => "every process was started once".to_owned(),
-            false => evidence.crashes.join(", "),
-        },
-    )
+    let text = "every process was started once".to_owned();
+    no_violations("no process died by itself", "", &evidence.crashes, text)
 }

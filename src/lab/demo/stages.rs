@@ -1,12 +1,11 @@
 //! The stages of the demo scenario. Each one polls the cluster, as an operator would, for the expected state.
 
-use super::DemoError;
 use super::layout::{DemoOptions, Lab, REGIONS};
 use super::operator::{CommandOutput, Operator};
 use super::proof::{self, TokensAroundCut};
-use super::report::Invariant;
-use super::report::StagePrinter;
-use super::tiers;
+use super::report::{Invariant, StagePrinter};
+use super::{DemoError, tiers};
+use crate::probe::{Failure, OrFail, Result, ensure, fail, now, poll, sleep_until_elapsed};
 use crate::protocol::{Direction, LinkCommand};
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::model::plan::Step;
@@ -17,7 +16,7 @@ use cryptorun_core::model::slo::Level;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, PromotionStatus, ScopeStatus, Status};
-use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
+use cryptorun_platform::clock::{Clock, SystemClock};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -26,7 +25,6 @@ use std::time::Duration;
 
 /// The CLI's exit code when no node responded. The command is safe to retry (see `docs/cli.md`).
 const EXIT_UNREACHABLE: i32 = 4;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the demo waits for latencies to meet their targets.
 const LATENCY_TARGET_TIMEOUT: Duration = Duration::from_secs(20);
@@ -76,7 +74,7 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
         if options.fast { " (short detection times)" } else { "" },
         lab.folder.display()
     ));
-    let started = SystemClock.boot();
+    let started = now();
     let mut scenario = Scenario { lab, options, users: DemoUsers::of(lab)?, printer: &mut printer };
     scenario.set_up().await?;
     if !options.setup_only {
@@ -89,35 +87,27 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
         scenario.old_primary_back().await?;
         let cut = scenario.link_cut().await?;
         let invariants = scenario.proof(cut).await?;
-        report_invariants(&mut printer, invariants)?;
+        report_invariants(&mut printer, invariants);
     }
-    printer.report.took_ms = (SystemClock.boot() - started).as_millis();
+    printer.report.took_ms = (now() - started).as_millis();
     printer.finish(&lab.folder)?;
-    let broken = printer.report.invariants.len() - printer.report.invariants_held;
-    match broken {
+    let checked = printer.report.invariants.len();
+    match checked - printer.report.invariants_held {
         0 => Ok(()),
-        broken => {
-            Err(DemoError::InvariantsViolated { broken, checked: printer.report.invariants.len() })
-        }
+        broken => Err(DemoError::InvariantsViolated { broken, checked }),
     }
 }
 
 /// Runs only the setup stages: starts all processes and waits until every sink is caught up. Returns the users'
 /// clients.
-pub async fn bring_up(
-    lab: &Lab,
-    options: &DemoOptions,
-    printer: &mut StagePrinter,
-) -> Result<DemoUsers, DemoError> {
+pub async fn bring_up(lab: &Lab, options: &DemoOptions) -> Result<DemoUsers, DemoError> {
+    let printer = &mut StagePrinter::new(true, String::new(), Vec::new());
     let mut scenario = Scenario { lab, options, users: DemoUsers::of(lab)?, printer };
     scenario.set_up().await?;
     Ok(scenario.users)
 }
 
-fn report_invariants(
-    printer: &mut StagePrinter,
-    invariants: Vec<Invariant>,
-) -> Result<(), DemoError> {
+fn report_invariants(printer: &mut StagePrinter, invariants: Vec<Invariant>) {
     let held = invariants.iter().filter(|i| i.holds).count();
     printer.headline("");
     for invariant in &invariants {
@@ -126,7 +116,6 @@ fn report_invariants(
     }
     printer.report.invariants_held = held;
     printer.report.invariants = invariants;
-    Ok(())
 }
 
 pub struct DemoUsers {
@@ -161,6 +150,11 @@ pub fn scope_of<'a>(status: &'a Status, id: &ScopeId) -> Option<&'a ScopeStatus>
     status.scopes.iter().find(|scope| scope.scope == *id)
 }
 
+/// Returns the region that holds a scope's lease.
+pub fn holder_of<'a>(status: &'a Status, id: &ScopeId) -> Option<&'a str> {
+    scope_of(status, id)?.holder.as_ref().map(|holder| holder.as_str())
+}
+
 /// Returns whether every data scope is active with a holder, and all its sinks have data and meet their lag target.
 pub fn is_in_sync(status: &Status) -> bool {
     let level = !status.scopes.is_empty()
@@ -186,28 +180,21 @@ impl Scenario<'_> {
         self.replication().await
     }
 
-    /// Polls until `check` returns a value. On timeout, the error includes the last error that `check` returned.
+    /// Polls until `check` succeeds. On timeout, the error includes the last failure of `check`.
     pub(super) async fn poll_until<T>(
         &self,
         stage: &'static str,
         what: &str,
-        timeout: Millis,
-        mut check: impl AsyncFnMut(&Operator) -> Result<Option<T>, String>,
+        within: Millis,
+        mut check: impl AsyncFnMut(&Operator) -> Result<T>,
     ) -> Result<T, DemoError> {
-        let started = SystemClock.boot();
-        let mut last_error = String::from("nothing");
-        loop {
-            match check(&self.users.ana).await {
-                Ok(Some(found)) => return Ok(found),
-                Ok(None) => {}
-                Err(error) => last_error = error,
-            }
-            if SystemClock.boot() - started > timeout.to_duration() {
-                let what = what.to_owned();
-                return Err(DemoError::TimedOut { stage, what, within: timeout, seen: last_error });
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let result = poll(within, async || check(&self.users.ana).await).await;
+        result.map_err(|last| DemoError::TimedOut {
+            stage,
+            what: what.to_owned(),
+            within,
+            seen: last.to_string(),
+        })
     }
 
     fn certificates(&mut self) {
@@ -223,24 +210,22 @@ impl Scenario<'_> {
         if !self.options.is_old_release {
             self.lab.start("worker").await?; // Workers start before `cluster init`, as in the manual.
         }
-        let started = SystemClock.boot();
+        let started = now();
         let config = self.lab.folder.join("cluster.yaml").display().to_string();
         let init = ["cluster", "init", "--expect", "3", "--config", &config];
-        let init_output = self
-            .poll_until(STAGE, "a node that answers", Millis::secs(30), async |ana| {
-                let output = ana.run_cli(&init).await.map_err(|error| error.to_string())?;
-                match output.code {
-                    EXIT_UNREACHABLE => Err(output.stderr),
-                    _ => Ok(Some(output)),
-                }
-            })
-            .await?;
+        let init_output =
+            self.poll_until(STAGE, "a node that answers", Millis::secs(30), async |ana| {
+                let output = ana.run_cli(&init).await.map_err(Failure::new)?;
+                ensure(output.code != EXIT_UNREACHABLE, &output.stderr).map(|()| output)
+            });
+        let init_output = init_output.await?;
         expect_code(STAGE, &init_output, 0)?;
-        let init_duration = SystemClock.boot() - started;
+        let init_duration = now() - started;
         let status = self
             .poll_until(STAGE, "a leader with three voters", Millis::secs(30), async |ana| {
                 let status = ana.status().await?;
-                Ok((status.at.leader.is_some() && status.at.voters_up == 3).then_some(status))
+                let is_ready = status.at.leader.is_some() && status.at.voters_up == 3;
+                is_ready.then_some(status).or_fail("nothing")
             })
             .await?;
         let leader = status.at.leader.map_or(String::new(), |leader| leader.to_string());
@@ -261,32 +246,29 @@ impl Scenario<'_> {
         if self.options.is_old_release {
             self.lab.start("worker").await?;
         }
-        let feeds = async |ana: &Operator| -> Result<Option<(Vec<String>, FeedState)>, String> {
+        let feeds = async |ana: &Operator| -> Result<(Vec<String>, FeedState)> {
             let regions = ana.regions().await?;
             let reports = regions.iter().filter_map(|region| region.report.as_ref());
             let feeds: Vec<_> = reports.map(|report| &report.feeds).collect();
             let is_live = |feeds: &&BTreeMap<String, FeedState>| {
                 !feeds.is_empty() && feeds.values().all(|feed| feed.live && feed.frames > 0)
             };
-            match feeds.iter().copied().filter(is_live).count() {
-                3 => {
-                    let all = || feeds.iter().flat_map(|feeds| feeds.values());
-                    let total = FeedState {
-                        frames: all().map(|feed| feed.frames).sum(),
-                        trades: all().map(|feed| feed.trades).sum(),
-                        bad_checksums: all().map(|feed| feed.bad_checksums).sum(),
-                        live: feeds.iter().all(|feeds| feeds.values().any(|feed| feed.trades > 0)),
-                        ..FeedState::default()
-                    };
-                    Ok(Some((feeds[0].keys().cloned().collect(), total)))
-                }
-                live => Err(format!("{live} of 3 regions report live feeds")),
-            }
+            let live = feeds.iter().copied().filter(is_live).count();
+            ensure(live == 3, format!("{live} of 3 regions report live feeds"))?;
+            let all = || feeds.iter().flat_map(|feeds| feeds.values());
+            let total = FeedState {
+                frames: all().map(|feed| feed.frames).sum(),
+                trades: all().map(|feed| feed.trades).sum(),
+                bad_checksums: all().map(|feed| feed.bad_checksums).sum(),
+                live: feeds.iter().all(|feeds| feeds.values().any(|feed| feed.trades > 0)),
+                ..FeedState::default()
+            };
+            Ok((feeds[0].keys().cloned().collect(), total))
         };
         self.poll_until(STAGE, "three live feeds", Millis::secs(60), feeds).await?;
         let totals =
             self.poll_until(STAGE, "trades in every region", Millis::secs(60), async |ana| {
-                Ok(feeds(ana).await?.filter(|(_, total)| total.live))
+                Some(feeds(ana).await?).filter(|(_, total)| total.live).or_fail("nothing")
             });
         let (venues, FeedState { frames, trades, bad_checksums: bad, .. }) = totals.await?;
         let line = format!(
@@ -301,28 +283,23 @@ impl Scenario<'_> {
     async fn replication(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "replication";
         // The holder's first batch is written at once, and may be older than most pairs' first trades.
-        let live_since = SystemClock.boot() + FIRST_TRADES_WITHIN;
+        let live_since = now() + FIRST_TRADES_WITHIN;
         self.poll_until(STAGE, "candles of the live feeds", Millis::secs(90), async |ana| {
-            let (asked, status) = (SystemClock.boot(), ana.status().await?);
+            let (asked, status) = (now(), ana.status().await?);
             let is_newer = |age: Millis| live_since + age.to_duration() < asked;
             let has_candles = scope_of(&status, &warm_scope())
                 .is_some_and(|scope| scope.regions.values().all(|it| it.age.is_some_and(is_newer)));
-            if has_candles { Ok(Some(())) } else { Err(diagnostics(&status)) }
+            ensure(has_candles, diagnostics(&status))
         })
         .await?;
         let status = self.wait_until_in_sync(STAGE, Millis::secs(90)).await?;
-        let ages: Vec<String> = scope_of(&status, &warm_scope())
-            .map(|scope| {
-                scope
-                    .regions
-                    .iter()
-                    .map(|(region, sink)| {
-                        let age = sink.age.map_or("?".to_owned(), |age| age.to_string());
-                        format!("{region} {age}")
-                    })
-                    .collect()
+        let sinks = scope_of(&status, &warm_scope()).into_iter().flat_map(|scope| &scope.regions);
+        let ages: Vec<String> = sinks
+            .map(|(region, sink)| match sink.age {
+                Some(age) => format!("{region} {age}"),
+                None => format!("{region} ?"),
             })
-            .unwrap_or_default();
+            .collect();
         let mut lines = vec![format!("warm {}", ages.join(" · "))];
         let mut missed = Vec::new();
         // With the default timers, the first table commit, and so its service level, takes three minutes.
@@ -342,17 +319,17 @@ impl Scenario<'_> {
     /// Waits until every service level is met. A latency that stays above its target is eventually returned as it is,
     /// because the cause may be an overloaded machine.
     async fn service_levels(&self, stage: &'static str) -> Result<Vec<ServiceLevel>, DemoError> {
-        let started = SystemClock.boot();
+        let started = now();
         self.poll_until(stage, "every service level", Millis::mins(2), async |ana| {
-            let output = ana.run_cli(&["slo", "-o", "json"]).await.map_err(|e| e.to_string())?;
+            let output = ana.run_cli(&["slo", "-o", "json"]).await.map_err(Failure::new)?;
             let levels: Vec<ServiceLevel> =
-                serde_json::from_str(&output.stdout).map_err(|_| output.stderr.clone())?;
-            let accepts_latency = SystemClock.boot() - started > LATENCY_TARGET_TIMEOUT;
+                serde_json::from_str(&output.stdout).map_err(|_| Failure::new(&output.stderr))?;
+            let accepts_latency = now() - started > LATENCY_TARGET_TIMEOUT;
             let blocks =
                 |it: &&ServiceLevel| !(it.is_met() || accepts_latency && it.now_ms.is_some());
             match levels.iter().find(blocks) {
-                None => Ok(Some(levels)),
-                Some(missed) => Err(missed.to_string()),
+                None => Ok(levels),
+                Some(missed) => fail(missed),
             }
         })
         .await
@@ -365,7 +342,7 @@ impl Scenario<'_> {
     ) -> Result<Status, DemoError> {
         self.poll_until(stage, "every sink to catch up", timeout, async |ana| {
             let status = ana.status().await?;
-            if is_in_sync(&status) { Ok(Some(status)) } else { Err(diagnostics(&status)) }
+            if is_in_sync(&status) { Ok(status) } else { fail(diagnostics(&status)) }
         })
         .await
     }
@@ -412,15 +389,11 @@ impl Scenario<'_> {
         let execute = [&verb[..], &["--execute", "--reason", "kernel update"]].concat();
         expect_code(stage, &ana.run_cli(&execute).await?, 6)?;
         let id = self.wait_for_request(stage).await?.promotion.id;
-        let (name, approved_at) = (id.to_string(), SystemClock.boot());
+        let (name, approved_at) = (id.to_string(), now());
         let approve = ["replication", "approve", &name, "--yes", "--reason", "looked at the plan"];
-        let output = ben.run_cli(&approve).await?;
-        if !matches!(output.code, 0 | 6) {
-            expect_code(stage, &output, 0)?;
-        }
-        let done = self.wait_until_ended(stage, id, Millis::secs(60)).await?;
-        expect_done(stage, &done)?;
-        Ok((done, SystemClock.boot() - approved_at))
+        expect_approved(stage, &ben.run_cli(&approve).await?)?;
+        let done = self.wait_until_done(stage, id, Millis::secs(60)).await?;
+        Ok((done, now() - approved_at))
     }
 
     /// Checks that the cold scope, which is in mode `auto`, fails over from the lost region without an operator.
@@ -431,11 +404,10 @@ impl Scenario<'_> {
         };
         let opened = self
             .poll_until(STAGE, "a failover of cold/global", Millis::secs(60), async |ana| {
-                Ok(ana.promotions().await?.into_iter().find(is_wanted))
+                ana.promotions().await?.into_iter().find(is_wanted).or_fail("nothing")
             })
             .await?;
-        let done = self.wait_until_ended(STAGE, opened.promotion.id, Millis::mins(3)).await?;
-        expect_done(STAGE, &done)?;
+        let done = self.wait_until_done(STAGE, opened.promotion.id, Millis::mins(3)).await?;
         let Promotion { id, to, approvals, steps, loss, .. } = &done.promotion;
         let activated = steps.iter().find(|it| it.step == Step::Activate).and_then(|it| it.ended);
         let took = activated.map(|at| at.wall.since(lost_at)).unwrap_or_default();
@@ -449,7 +421,7 @@ impl Scenario<'_> {
 
     async fn region_lost(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "region lost";
-        let lost = SystemClock.boot();
+        let lost = now();
         self.lab.supervisor.freeze("us-west-2")?;
         self.printer.print_waiting("us-west-2 frozen; waiting for the detection time");
         let detection = Millis(self.options.detection().0 + 60_000);
@@ -458,13 +430,13 @@ impl Scenario<'_> {
                 let found = ana.promotions().await?.into_iter().find(|p| {
                     p.promotion.state == State::Waiting && p.promotion.scope == warm_scope()
                 });
-                if found.is_none() {
-                    return Err(diagnostics(&ana.status().await?));
+                match found {
+                    Some(found) => Ok(found),
+                    None => fail(diagnostics(&ana.status().await?)),
                 }
-                Ok(found)
             })
             .await?;
-        let diagnosed = SystemClock.boot() - lost;
+        let diagnosed = now() - lost;
         let promotion = asked.promotion;
         let (id, to) = (promotion.id.to_string(), promotion.to.to_string());
         let notified = self
@@ -472,34 +444,27 @@ impl Scenario<'_> {
                 let all = ana.promotions().await?;
                 let asked = all.into_iter().find(|p| p.promotion.id == promotion.id);
                 let taken = asked.and_then(|p| p.rung.into_iter().find(|r| r.failed.is_none()));
-                taken.map(Some).ok_or("no notification was sent yet".to_owned())
+                taken.or_fail("no notification was sent yet")
             })
             .await?;
         let notified = notified.at.wall.since(promotion.opened.wall);
         let explained =
             self.users.ana.explain("warm", &to).await.map_err(|what| stage_error(STAGE, what))?;
         if explained.command.is_none() {
-            return Err(stage_error(STAGE, "explain names no allowed verb".to_owned()));
+            return Err(stage_error(STAGE, "explain names no allowed verb"));
         }
         let approve = ["replication", "approve", &id, "--yes", "--reason", "us-west-2 is gone"];
         let output = self.users.ben.run_cli(&approve).await?;
         expect_code(STAGE, &output, 6)?;
-        let second = SystemClock.boot();
-        let output = self.users.eve.run_cli(&approve).await?;
-        if !matches!(output.code, 0 | 6) {
-            expect_code(STAGE, &output, 0)?;
-        }
-        let active = self
-            .poll_until(STAGE, "a new holder", Millis::secs(60), async |ana| {
-                let status = ana.status().await?;
-                let moved = scope_of(&status, &warm_scope())
-                    .is_some_and(|s| s.holder.as_ref().is_some_and(|h| h.as_str() == to));
-                if moved { Ok(Some(SystemClock.boot())) } else { Err(diagnostics(&status)) }
-            })
-            .await?;
-        let moved = active - second;
-        let done = self.wait_until_ended(STAGE, promotion.id, Millis::mins(3)).await?;
-        expect_done(STAGE, &done)?;
+        let second = now();
+        expect_approved(STAGE, &self.users.eve.run_cli(&approve).await?)?;
+        self.poll_until(STAGE, "a new holder", Millis::secs(60), async |ana| {
+            let status = ana.status().await?;
+            ensure(holder_of(&status, &warm_scope()) == Some(to.as_str()), diagnostics(&status))
+        })
+        .await?;
+        let moved = now() - second;
+        let done = self.wait_until_done(STAGE, promotion.id, Millis::mins(3)).await?;
         let epochs = self.epoch_transition().await?;
         self.printer.stage(
             STAGE,
@@ -531,20 +496,15 @@ impl Scenario<'_> {
         let feed = ScopeId::new(Tier::Hot, "us-west-2");
         self.poll_until(STAGE, "the return of hot/us-west-2", Millis::mins(3), async |ana| {
             let status = ana.status().await?;
-            let holder = scope_of(&status, &feed).and_then(|scope| scope.holder.as_ref());
-            let is_home = holder.is_some_and(|holder| holder.as_str() == "us-west-2");
-            if is_home && status.open.is_empty() {
-                Ok(Some(()))
-            } else {
-                Err(status.todo.join("; "))
-            }
+            let is_home = holder_of(&status, &feed) == Some("us-west-2");
+            ensure(is_home && status.open.is_empty(), status.todo.join("; "))
         })
         .await?;
         self.wait_until_in_sync(STAGE, Millis::secs(90)).await?;
         let worker = self.lab.site("us-west-2").map(|site| site.worker_api.to_string());
         let journal = self
             .poll_until(STAGE, "its journal", Millis::secs(20), async |ana| {
-                ana.journal(worker.as_deref().unwrap_or_default(), &warm_scope()).await.map(Some)
+                Ok(ana.journal(worker.as_deref().unwrap_or_default(), &warm_scope()).await?)
             })
             .await?;
         let rows = |fate: Fate| -> u64 {
@@ -581,7 +541,7 @@ impl Scenario<'_> {
         let before = self.tokens().await?;
         let cut = LinkCommand::Cut { a: a.into(), b: Some(b.into()), direction: Direction::Both };
         self.lab.links.apply(&cut)?;
-        let started = SystemClock.boot();
+        let started = now();
         let diagnosis = self
             .poll_until(STAGE, "the diagnosis link_cut", Millis::secs(30), async |ana| {
                 let status = ana.status().await?;
@@ -593,20 +553,17 @@ impl Scenario<'_> {
                     }
                     _ => false,
                 });
-                match found {
-                    Some(diagnosis) => Ok(Some(diagnosis.class.to_string())),
-                    None => Err(diagnostics(&status)),
-                }
+                found.map(|diagnosis| diagnosis.class.to_string()).or_fail(diagnostics(&status))
             })
             .await?;
-        self.sleep_remaining(started, span).await;
+        sleep_until_elapsed(started, span).await;
         let after = self.tokens().await?;
         let heal =
             LinkCommand::Heal { a: Some(a.into()), b: Some(b.into()), direction: Direction::Both };
         self.lab.links.apply(&heal)?;
-        let healed = SystemClock.boot();
+        let healed = now();
         self.wait_until_in_sync(STAGE, Millis::secs(60)).await?;
-        let level = SystemClock.boot() - healed;
+        let level = now() - healed;
         let still = if before == after { "no lease moved" } else { "A LEASE MOVED" };
         self.printer.stage(
             STAGE,
@@ -614,11 +571,6 @@ impl Scenario<'_> {
             &[("level_after_heal_ms", json!(level.as_millis())), ("moved", json!(before != after))],
         );
         Ok((before, after))
-    }
-
-    async fn sleep_remaining(&self, started: BootTime, span: Millis) {
-        let gone = SystemClock.boot() - started;
-        tokio::time::sleep(span.to_duration().saturating_sub(gone)).await;
     }
 
     async fn proof(&mut self, cut: TokensAroundCut) -> Result<Vec<Invariant>, DemoError> {
@@ -647,32 +599,38 @@ impl Scenario<'_> {
 
     async fn wait_for_request(&self, stage: &'static str) -> Result<PromotionStatus, DemoError> {
         self.poll_until(stage, "the request", Millis::secs(10), async |ana| {
-            Ok(ana.promotions().await?.into_iter().find(|p| p.promotion.state == State::Waiting))
+            let mut all = ana.promotions().await?.into_iter();
+            all.find(|p| p.promotion.state == State::Waiting).or_fail("nothing")
         })
         .await
     }
 
-    async fn wait_until_ended(
+    /// Waits until a promotion ends, and fails unless it succeeded.
+    async fn wait_until_done(
         &self,
         stage: &'static str,
         id: PromotionId,
         timeout: Millis,
     ) -> Result<PromotionStatus, DemoError> {
-        self.poll_until(stage, &format!("{id} ending"), timeout, async |ana| {
-            let found = ana.promotions().await?.into_iter().find(|p| p.promotion.id == id);
-            match found {
-                Some(p) if !p.promotion.is_open() => Ok(Some(p)),
-                Some(p) => Err(format!("{id} at {:?}", p.promotion.current_step())),
-                None => Err(format!("{id} is not there")),
+        let event = format!("{id} ending");
+        let ended = self.poll_until(stage, &event, timeout, async |ana| {
+            match ana.promotions().await?.into_iter().find(|p| p.promotion.id == id) {
+                Some(p) if !p.promotion.is_open() => Ok(p),
+                Some(p) => fail(format!("{id} at {:?}", p.promotion.current_step())),
+                None => fail(format!("{id} is not there")),
             }
-        })
-        .await
+        });
+        let ended = ended.await?;
+        match &ended.promotion.state {
+            State::Ended(Outcome::Done) => Ok(ended),
+            other => Err(stage_error(stage, format!("{id} ended as {other:?}"))),
+        }
     }
 
     async fn tokens(&self) -> Result<Vec<(ScopeId, Token)>, DemoError> {
         let status = self
             .poll_until("status", "an answer", Millis::secs(20), async |ana| {
-                ana.status().await.map(Some)
+                Ok(ana.status().await?)
             })
             .await?;
         Ok(status.scopes.iter().map(|scope| (scope.scope.clone(), scope.token)).collect())
@@ -687,28 +645,22 @@ impl Scenario<'_> {
 
 /// Summarizes the scopes, sinks and diagnoses, for the error message of a timeout.
 pub fn diagnostics(status: &Status) -> String {
-    let scopes: Vec<String> = status
-        .scopes
-        .iter()
-        .map(|scope| {
-            let sinks: Vec<String> = scope
-                .regions
-                .iter()
-                .map(|(region, sink)| {
-                    let age = sink.age.map_or("no data".to_owned(), |age| age.to_string());
-                    format!("{region} {} {age} {}", sink.role, sink.level)
-                })
-                .collect();
-            let holder = scope.holder.as_ref().map_or("nobody", |h| h.as_str());
-            format!("{} {} held by {holder} [{}]", scope.scope, scope.phase, sinks.join(", "))
-        })
-        .collect();
+    let describe = |scope: &ScopeStatus| {
+        let sinks = scope.regions.iter().map(|(region, sink)| {
+            let age = sink.age.map_or("no data".to_owned(), |age| age.to_string());
+            format!("{region} {} {age} {}", sink.role, sink.level)
+        });
+        let sinks = sinks.collect::<Vec<_>>().join(", ");
+        let holder = scope.holder.as_ref().map_or("nobody", |h| h.as_str());
+        format!("{} {} held by {holder} [{sinks}]", scope.scope, scope.phase)
+    };
+    let scopes: Vec<String> = status.scopes.iter().map(describe).collect();
     let diagnoses: Vec<String> = status.diagnoses.iter().map(|d| d.class.to_string()).collect();
     format!("{}; diagnoses: {}", scopes.join("; "), diagnoses.join(", "))
 }
 
-fn stage_error(stage: &'static str, what: String) -> DemoError {
-    DemoError::Stage { stage, what }
+pub(super) fn stage_error(stage: &'static str, what: impl fmt::Display) -> DemoError {
+    DemoError::Stage { stage, what: what.to_string() }
 }
 
 fn expect_code(stage: &'static str, output: &CommandOutput, code: i32) -> Result<(), DemoError> {
@@ -720,9 +672,7 @@ fn expect_code(stage: &'static str, output: &CommandOutput, code: i32) -> Result
     Err(stage_error(stage, what))
 }
 
-fn expect_done(stage: &'static str, status: &PromotionStatus) -> Result<(), DemoError> {
-    match &status.promotion.state {
-        State::Ended(Outcome::Done) => Ok(()),
-        other => Err(stage_error(stage, format!("{} ended as {other:?}", status.promotion.id))),
-    }
+/// Accepts an approval that completed its promotion (exit 0) or left it in progress (exit 6).
+fn expect_approved(stage: &'static str, output: &CommandOutput) -> Result<(), DemoError> {
+    if output.code == 6 { Ok(()) } else { expect_code(stage, output, 0) }
 }

@@ -2,10 +2,11 @@
 
 use super::DemoError;
 use super::layout::Lab;
-use super::operator::Operator;
+use super::operator::{Operator, OperatorError};
 use super::report::Invariant;
-use super::stages::Scenario;
+use super::stages::{Scenario, stage_error};
 use crate::http;
+use crate::probe::{OrFail, POLL_INTERVAL, Result, ensure, fail, now};
 use crate::protocol::{VenueFault, VenueFaultResponse};
 use cryptorun_archive::checkpoint;
 use cryptorun_archive::trades::{self, TABLE as TRADES};
@@ -21,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for all regions to be at the same table version.
 const SAME_VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,16 +32,15 @@ impl Scenario<'_> {
         const REGION: &str = "us-west-2";
         let Some(venue) = self.lab.venue_control else { return Ok(()) }; // Faults cannot be injected into the live venue.
         let span = if self.options.fast { Millis::secs(5) } else { Millis::secs(20) };
-        let failed = |what: String| DemoError::Stage { stage: STAGE, what };
-        let (started, since) = (SystemClock.boot(), SystemClock.wall());
+        let (started, since) = (now(), SystemClock.wall());
         let fault = VenueFault::Stall { ms: span.0, client: Some(REGION.to_owned()) };
         let response: Result<VenueFaultResponse, _> =
             http::post(venue, "/fault", &fault, Duration::from_secs(5)).await;
-        response.map_err(|error| failed(error.to_string()))?;
+        response.map_err(|error| stage_error(STAGE, error))?;
         let worker = self.lab.site(REGION).map(|site| site.worker_api.to_string());
         let worker = worker.unwrap_or_default();
         let mut received: BTreeMap<String, BTreeSet<(String, u64)>> = BTreeMap::new();
-        while SystemClock.boot() - started < span.to_duration() {
+        while now() - started < span.to_duration() {
             for symbol in ["BTC/USD", "ETH/USD"] {
                 let path = format!("/v1/hot/trades?symbol={symbol}&limit=500");
                 let Ok(stream) = self.users.ana.get_from_worker::<HotStream>(&worker, &path).await
@@ -59,7 +58,7 @@ impl Scenario<'_> {
             self.poll_until(STAGE, "every trade in us-west-2", Millis::secs(30), async |ana| {
                 let streams: Vec<HotStream> = ana.get_from_worker(&worker, path).await?;
                 let missing: usize = streams.iter().map(|stream| stream.missing.len()).sum();
-                if missing == 0 { Ok(Some(())) } else { Err(format!("{missing} gaps")) }
+                ensure(missing == 0, format!("{missing} gaps"))
             });
         whole.await?;
         let regions: Vec<String> = received
@@ -68,7 +67,10 @@ impl Scenario<'_> {
             .map(|(via, trades)| format!("{} from {via}", trades.len()))
             .collect();
         if regions.is_empty() {
-            return Err(failed(format!("nothing came from other regions: {received:?}")));
+            return Err(stage_error(
+                STAGE,
+                format!("nothing came from other regions: {received:?}"),
+            ));
         }
         let line = format!(
             "{REGION} gets no venue data for {span}: trades {} · none missing",
@@ -84,31 +86,28 @@ impl Scenario<'_> {
     pub(super) async fn files_lost(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "files lost";
         const REGION: &str = "eu-west-1";
-        let failed = |what: String| DemoError::Stage { stage: STAGE, what };
         let lab = self.lab;
         let level =
             self.poll_until(STAGE, "a table in every region", Millis::secs(90), async |ana| {
                 let tables = trades_tables(lab, ana).await?;
                 let there = tables.iter().filter(|table| table.files > 0).count();
                 let here = tables.into_iter().find(|table| table.region.as_str() == REGION);
-                match here.filter(|_| there == lab.sites.len()) {
-                    Some(table) => Ok(Some(table)),
-                    None => Err(format!("{there} of {} regions have one", lab.sites.len())),
-                }
+                let all = lab.sites.len();
+                here.filter(|_| there == all).or_fail(format!("{there} of {all} regions have one"))
             });
         let table = level.await?;
         let files =
-            table_files(Path::new(&table.folder)).map_err(|error| failed(error.to_string()))?;
+            table_files(Path::new(&table.folder)).map_err(|error| stage_error(STAGE, error))?;
         for (file, _) in &files {
-            std::fs::remove_file(file).map_err(|error| failed(error.to_string()))?;
+            std::fs::remove_file(file).map_err(|error| stage_error(STAGE, error))?;
         }
-        let started = SystemClock.boot();
+        let started = now();
         let back = self.poll_until(STAGE, "its files again", Millis::secs(60), async |_| {
             let missing = files.iter().filter(|(file, _)| !file.exists()).count();
-            if missing == 0 { Ok(Some(())) } else { Err(format!("{missing} are missing")) }
+            ensure(missing == 0, format!("{missing} are missing"))
         });
         back.await?;
-        let took = SystemClock.boot() - started;
+        let took = now() - started;
         let line = format!(
             "{} of {REGION} deleted: {} files back from other regions after {:.1} s",
             table.table,
@@ -135,7 +134,7 @@ pub async fn traffic(lab: &Lab, ana: &Operator) -> (u64, u64) {
 }
 
 /// Returns the cold tables of every region.
-pub async fn tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String> {
+pub async fn tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, OperatorError> {
     let mut all = Vec::new();
     for site in &lab.sites {
         let of: Vec<ColdTable> =
@@ -146,7 +145,7 @@ pub async fn tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String>
 }
 
 /// Returns the trades table of every region.
-pub async fn trades_tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String> {
+pub async fn trades_tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, OperatorError> {
     let mut tables = tables(lab, ana).await?;
     tables.retain(|table| table.table == TRADES);
     Ok(tables)
@@ -179,6 +178,15 @@ pub fn table_files(table: &Path) -> std::io::Result<Vec<(PathBuf, Hash)>> {
     Ok(files.into_iter().map(|(path, hash)| (table.join(path), hash)).collect())
 }
 
+/// Reads all rows of a trades table from its files.
+pub fn read_trades(table: &Path) -> Result<Vec<trades::TableTrade>> {
+    let mut rows = Vec::new();
+    for (file, hash) in table_files(table)? {
+        rows.extend(trades::read(std::fs::read(file)?.into(), hash)?);
+    }
+    Ok(rows)
+}
+
 /// For each region, the head hash of a table's log and the number of missing files.
 type Heads = BTreeMap<RegionName, (Hash, u64)>;
 
@@ -187,8 +195,8 @@ type Heads = BTreeMap<RegionName, (Hash, u64)>;
 pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "history is the same everywhere";
     let mut seen: BTreeMap<String, BTreeMap<u64, Heads>> = BTreeMap::new();
-    let started = SystemClock.boot();
-    while SystemClock.boot() - started < SAME_VERSION_TIMEOUT {
+    let started = now();
+    while now() - started < SAME_VERSION_TIMEOUT {
         for table in tables(lab, ana).await.unwrap_or_default() {
             let at = seen.entry(table.table).or_default().entry(table.versions).or_default();
             at.insert(table.region, (table.head, table.missing));
@@ -224,14 +232,8 @@ pub async fn trades_stored_exactly_once(lab: &Lab, ana: &Operator) -> Invariant 
         let mut summaries = Vec::new();
         for table in trades_tables(lab, ana).await? {
             let mut ids: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-            for (file, hash) in
-                table_files(Path::new(&table.folder)).map_err(|error| error.to_string())?
-            {
-                let bytes = std::fs::read(&file).map_err(|error| error.to_string())?;
-                for trade in trades::read(bytes.into(), hash).map_err(|error| error.to_string())? {
-                    let source = format!("{} {}", trade.venue, trade.symbol);
-                    ids.entry(source).or_default().push(trade.id);
-                }
+            for trade in read_trades(Path::new(&table.folder))? {
+                ids.entry(format!("{} {}", trade.venue, trade.symbol)).or_default().push(trade.id);
             }
             let mut rows = 0;
             for (source, mut ids) in ids {
@@ -239,10 +241,8 @@ pub async fn trades_stored_exactly_once(lab: &Lab, ana: &Operator) -> Invariant 
                 rows += ids.len();
                 let next = |pair: &&[u64]| pair[1] != pair[0] + 1;
                 if let Some(pair) = ids.windows(2).find(next) {
-                    return Err(format!(
-                        "{}: {source} has {} then {}",
-                        table.region, pair[0], pair[1]
-                    ));
+                    let (region, before, after) = (&table.region, pair[0], pair[1]);
+                    return fail(format!("{region}: {source} has {before} then {after}"));
                 }
             }
             summaries.push(format!("{} {rows}", table.region));
@@ -251,6 +251,6 @@ pub async fn trades_stored_exactly_once(lab: &Lab, ana: &Operator) -> Invariant 
     };
     match counted.await {
         Ok(rows) => Invariant { name, holds: !rows.is_empty(), evidence: format!("rows: {rows}") },
-        Err(evidence) => Invariant { name, holds: false, evidence },
+        Err(failure) => Invariant { name, holds: false, evidence: failure.to_string() },
     }
 }

@@ -2,9 +2,11 @@
 
 use super::launcher::Launcher;
 use super::logfile::LogFile;
-use super::{ChildSettings, SupervisorError};
+use super::{ChildSettings, SupervisorError, SupervisorSettings};
 use crate::protocol::{ProcessState, ProcessStatus};
+use cryptorun_platform::backoff::Backoff;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::random::OsRandom;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -16,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child as Process, Command};
 use tokio::sync::watch;
 
-/// The delay before the first restart. It doubles up to [`RESTART_DELAY_MAX`] while the process keeps failing.
+/// The longest delay before the first restart. It doubles up to [`RESTART_DELAY_MAX`] while the process keeps failing.
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(100);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
 /// A process that ran at least this long started successfully, so its restart delay is reset.
@@ -50,17 +52,13 @@ struct RunState {
 }
 
 impl Child {
-    pub fn new(
-        settings: ChildSettings,
-        log: PathBuf,
-        log_bytes_max: u64,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
+    pub fn new(settings: ChildSettings, supervisor: &SupervisorSettings) -> Self {
+        let log = supervisor.logs.join(format!("{}.log", settings.name));
         Self {
             settings,
-            writer: Arc::new(Mutex::new(LogFile::new(log.clone(), log_bytes_max))),
+            writer: Arc::new(Mutex::new(LogFile::new(log.clone(), supervisor.log_bytes_max))),
             log,
-            clock,
+            clock: supervisor.clock.clone(),
             desired: watch::Sender::new(DesiredState::Up),
             run_state: watch::Sender::new(RunState::default()),
         }
@@ -112,30 +110,26 @@ impl Child {
     /// Restarts the process whenever it exits, until the desired state is `Gone`.
     pub async fn supervise(self: Arc<Self>, process: Process, launcher: Launcher) {
         let mut process = Some(process);
-        let mut pause = RESTART_DELAY_MIN;
+        let mut backoff = Backoff::new(RESTART_DELAY_MIN, RESTART_DELAY_MAX, Arc::new(OsRandom));
         loop {
             if let Some(running) = process.take() {
-                let ran = self.wait(running).await;
-                pause = if ran >= STABLE_RUN_TIME { RESTART_DELAY_MIN } else { pause };
+                if self.wait(running).await >= STABLE_RUN_TIME {
+                    backoff.reset();
+                }
                 if !self.settings.restart {
                     self.set_desired(DesiredState::Down);
                 }
             }
             let mut desired = self.desired.subscribe();
-            let was_stopped = tokio::select! {
+            let pause = backoff.next_wait();
+            tokio::select! {
                 biased;
-                _ = desired.wait_for(|desired| *desired != DesiredState::Up) => true,
-                () = tokio::time::sleep(pause) => false,
-            };
-            pause =
-                if was_stopped { RESTART_DELAY_MIN } else { (pause * 2).min(RESTART_DELAY_MAX) };
-            match desired
-                .wait_for(|desired| *desired != DesiredState::Down)
-                .await
-                .map(|desired| *desired)
-            {
-                Ok(DesiredState::Up) => {}
-                _ => return,
+                _ = desired.wait_for(|desired| *desired != DesiredState::Up) => backoff.reset(),
+                () = tokio::time::sleep(pause) => {}
+            }
+            let next = desired.wait_for(|desired| *desired != DesiredState::Down);
+            if !next.await.is_ok_and(|desired| *desired == DesiredState::Up) {
+                return;
             }
             match self.launch(&launcher).await {
                 Ok(started) => process = Some(started),

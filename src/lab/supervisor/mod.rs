@@ -58,6 +58,24 @@ pub struct ChildSettings {
     pub grace: Duration,
 }
 
+impl ChildSettings {
+    /// Returns the settings of a process that belongs to no region and is restarted when it exits.
+    pub fn new(name: &str, role: &str, program: impl Into<PathBuf>, args: Vec<String>) -> Self {
+        Self {
+            name: name.to_owned(),
+            role: role.to_owned(),
+            region: None,
+            program: program.into(),
+            args,
+            env: Vec::new(),
+            addresses: Addresses::new(),
+            restart: true,
+            stop_order: 0,
+            grace: Duration::from_secs(10),
+        }
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum SupervisorError {
     #[error("cannot make the log folder {}", path.display())]
@@ -106,14 +124,8 @@ impl Supervisor {
     /// Starts a child and keeps it running. If this fails, the child is not registered and is not retried.
     #[boxed]
     pub async fn start(&self, settings: ChildSettings) -> Result<(), SupervisorError> {
-        let log = self.0.settings.logs.join(format!("{}.log", settings.name));
         let name = settings.name.clone();
-        let child = Arc::new(Child::new(
-            settings,
-            log,
-            self.0.settings.log_bytes_max,
-            self.0.settings.clock.clone(),
-        ));
+        let child = Arc::new(Child::new(settings, &self.0.settings));
         {
             let mut children = self.children();
             if children.closed {

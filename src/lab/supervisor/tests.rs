@@ -28,18 +28,8 @@ fn new_fixture() -> Fixture {
 }
 
 fn shell(name: &str, script: &str) -> ChildSettings {
-    ChildSettings {
-        name: name.into(),
-        role: "worker".into(),
-        region: Some("us-east-1".into()),
-        program: "/bin/sh".into(),
-        args: vec!["-c".into(), script.into()],
-        env: Vec::new(),
-        addresses: Addresses::new(),
-        restart: true,
-        stop_order: 1,
-        grace: TIMEOUT,
-    }
+    let child = ChildSettings::new(name, "worker", "/bin/sh", vec!["-c".into(), script.into()]);
+    ChildSettings { region: Some("us-east-1".into()), stop_order: 1, grace: TIMEOUT, ..child }
 }
 
 const ENDLESS_SCRIPT: &str = "echo up; while :; do sleep 1; done";
@@ -164,14 +154,9 @@ async fn failing_children_are_retried_and_wrong_programs_are_refused() {
 async fn control_api_acts_on_processes_and_links() {
     let world = new_fixture();
     world.supervisor.start(shell("w1", ENDLESS_SCRIPT)).await.unwrap();
+    let rtt = Duration::from_millis(70);
     let wan = Wan::bind(WanSettings {
-        paths: PathSettings::both_directions(
-            "us-east-1",
-            "us-west-2",
-            Duration::from_millis(70),
-            None,
-        )
-        .into(),
+        paths: PathSettings::both_directions("us-east-1", "us-west-2", rtt, None).into(),
         routes: Vec::new(),
         control: None,
         hold_bytes: HOLD_BYTES,

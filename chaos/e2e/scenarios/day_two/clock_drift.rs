@@ -1,18 +1,17 @@
 //! Skews one region's clocks, and checks that the skew is reported, does no harm, and clears once it is corrected.
 
-use super::RunbookRunner;
 use crate::Arguments;
-use crate::judge;
-use crate::world::time_shim::TimeShim;
-use crate::verdict::Verdicts;
-use crate::world::{LabConfig, ScenarioError, World};
+use crate::judge::run_case;
+use crate::runbook::Runbook;
+use crate::world::{LabConfig, TimeShim, World};
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::types::time::Millis;
-use cryptorun_lab::demo::layout::{Lab, REGIONS};
+use cryptorun_lab::demo::stages::diagnostics;
+use cryptorun_lab::demo::{Lab, REGIONS};
+use cryptorun_lab::probe::{Result, ensure, wait_for};
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::rc::Rc;
 
 const NAME: &str = "clock-drift";
 const RUNBOOK: &str = include_str!("../../../../docs/runbooks/clock-drift.md");
@@ -23,55 +22,40 @@ const SET_CLOCK_TIMEOUT: Millis = Millis::secs(20);
 /// The file that the stub `set_clock` command creates in the lab's folder when the node runs it.
 const SET_CLOCK_MARKER: &str = "set-clock";
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+pub async fn run(arguments: &Arguments) -> Result {
     let name = format!("day-two {NAME}");
     if !arguments.selects(&name) {
         return Ok(());
     }
-    let Some(shim) = TimeShim::build_or_skip() else { return Ok(()) };
-    let setup_shim = shim.clone();
-    let equip = Rc::new(move |lab: &mut Lab| {
-        setup_shim.preload_into(lab)?;
-        add_set_clock_command(lab)
-    });
-    let config = LabConfig { setup: Some(equip), ..LabConfig::default() };
-    let done = judge::run_case(&config, &name, arguments, verdicts, async |world, verdicts| {
-        let book = RunbookRunner::new(NAME, RUNBOOK);
-        set_clock_offset(world, &shim, AHEAD_MS)?;
-        world.wait_for("the clock diagnosis", DIAGNOSIS_TIMEOUT, skew_is_reported).await?;
-        let marker = world.lab.folder.join(SET_CLOCK_MARKER);
-        let marker_exists = async |_: &World| Ok(marker.exists().then_some(()));
-        world
-            .wait_for("the call of the set_clock command", SET_CLOCK_TIMEOUT, marker_exists)
+    let shim @ Some(_) = TimeShim::build_or_skip() else { return Ok(()) };
+    let config = LabConfig { shim, setup: Some(&add_set_clock_command), ..LabConfig::default() };
+    run_case(&config, &name, arguments, async |world| {
+        let book = Runbook::new(world, NAME, RUNBOOK);
+        world.skew_region_clocks(world.site(SKEWED_REGION)?, AHEAD_MS)?;
+        wait_for("the clock diagnosis", DIAGNOSIS_TIMEOUT, async || ensure_reported(world).await)
             .await?;
-        book.follow("Procedure", world, verdicts).await?;
-        set_clock_offset(world, &shim, 0)?;
-        book.follow("Verification", world, verdicts).await
+        let marker = world.lab.folder.join(SET_CLOCK_MARKER);
+        let was_called = async || ensure(marker.exists(), "no call");
+        wait_for("the call of the set_clock command", SET_CLOCK_TIMEOUT, was_called).await?;
+        book.follow(&["Procedure"]).await?;
+        world.heal()?;
+        book.follow(&["Verification"]).await
     })
-    .await;
-    shim.remove();
-    done
+    .await
 }
 
-fn add_set_clock_command(lab: &Lab) -> Result<(), ScenarioError> {
+fn add_set_clock_command(lab: &Lab) -> Result {
     let marker = lab.folder.join(SET_CLOCK_MARKER);
-    let node = lab.folder.join(format!("node-{SKEWED_REGION}.yaml"));
+    let node = lab.config_file(&format!("node-{SKEWED_REGION}"));
     let mut node = OpenOptions::new().append(true).open(node)?;
     Ok(writeln!(node, "set_clock: [/bin/sh, -c, 'cat > {}']", marker.display())?)
 }
 
-/// Sets the wall clock offset of the region's node and worker, which share a time source.
-fn set_clock_offset(world: &World, shim: &TimeShim, ahead_ms: i64) -> Result<(), ScenarioError> {
-    let site = world.site(SKEWED_REGION)?;
-    shim.set_clock(&site.node_process_name(), 0, ahead_ms)?;
-    shim.set_clock(&site.worker_process_name(), 0, ahead_ms)
-}
-
-async fn skew_is_reported(world: &World) -> Result<Option<()>, String> {
-    let status = world.status().await.map_err(|error| error.to_string())?;
+async fn ensure_reported(world: &World) -> Result {
+    let status = world.status().await?;
     let bad = |found: &&Diagnosis| matches!(found.class, Class::ClockBad { .. });
     let found = status.diagnoses.iter().find(bad);
     // The second line of `status` omits unconfirmed and informational diagnoses.
     let shown = |found: &Diagnosis| found.confirmed && found.severity == Severity::Page;
-    Ok(found.is_some_and(shown).then_some(()))
+    ensure(found.is_some_and(shown), diagnostics(&status))
 }

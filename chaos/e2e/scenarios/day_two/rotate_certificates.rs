@@ -1,110 +1,78 @@
 //! Renews every certificate, revokes one, and replaces the CA, all under load.
 
-use super::{
-    RunbookRunner, check_no_lease_moved, check_no_write_lost, run_default_case, under_load,
-};
-use crate::Arguments;
-use crate::verdict::Verdicts;
-use crate::world::{ScenarioError, World, fetch_page};
+use super::{check_no_lease_moved, check_no_write_lost};
+use crate::runbook::Runbook;
+use crate::verdict::check;
+use crate::world::{World, fetch_page};
 use cryptorun_core::wire::{Credentials, NodeCredentials};
-use cryptorun_lab::demo::layout::{CLUSTER, TRUST_DOMAIN};
+use cryptorun_lab::demo::CLUSTER;
+use cryptorun_lab::demo::layout::TRUST_DOMAIN;
+use cryptorun_lab::probe::{OrFail, Result};
 use std::collections::BTreeSet;
 
 const NAME: &str = "rotate-certificates";
 const RUNBOOK: &str = include_str!("../../../../docs/runbooks/rotate-certificates.md");
 const RENEWALS_METRIC: &str = "cryptorun_renewals_total";
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
-    run_default_case(&format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
-        let before = world.baseline().await?;
-        let renewed = renewal_counts(world).await?;
-        let acknowledged = under_load(world, NAME, rotate(world, verdicts)).await?;
-        let renewals = renewal_counts(world).await?.since(&renewed);
-        let text = format!("{renewals:?} of three workers");
-        let none_lost = renewals.lost == 0 && renewals.answered > 0;
-        verdicts.check("no renewal is dropped", none_lost, text);
-        check_no_write_lost(world, &before, &acknowledged, verdicts).await?;
-        check_no_lease_moved(world, &before, verdicts).await
-    })
-    .await
+pub async fn run(world: &World) -> Result {
+    let before = world.baseline().await?;
+    let rotation = async {
+        let earlier = renewal_counts(world).await?;
+        rotate(world).await?;
+        let later = renewal_counts(world).await?;
+        let [answered, retried, lost] = std::array::from_fn(|at| later[at] - earlier[at]);
+        let text = format!("{answered} answered, {retried} retried, {lost} lost by three workers");
+        check("no renewal is dropped", lost == 0 && answered > 0, text);
+        Ok(())
+    };
+    check_no_write_lost(world, NAME, &before, rotation).await?;
+    check_no_lease_moved(world, &before).await
 }
 
-async fn rotate(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
-    let pki = world.lab.folder.join("pki");
-    let book = RunbookRunner::new(NAME, RUNBOOK)
-        .with_path("AUTHORITY", &pki.join("authority"))
-        .with_path("NEW", &pki.join("new"))
-        .with_path("LOST", &pki.join("eve"))
+async fn rotate(world: &World) -> Result {
+    let book = Runbook::new(world, NAME, RUNBOOK)
+        .with_path("AUTHORITY", "pki/authority")
+        .with_path("NEW", "pki/new")
+        .with_path("LOST", "pki/eve")
         .with("DOMAIN", TRUST_DOMAIN)
         .with("CLUSTER", CLUSTER);
     let first = certificate_serials(world).await?;
-    book.follow("Renew one certificate", world, verdicts).await?;
+    book.follow(&["Renew one certificate"]).await?;
     let second = certificate_serials(world).await?;
-    check_all_replaced("every certificate is renewed", &first, &second, verdicts);
-    book.follow("Revoke a certificate", world, verdicts).await?;
-    book.follow("Replace the CA", world, verdicts).await?;
+    check_all_replaced("every certificate is renewed", &first, &second);
+    book.follow(&["Revoke a certificate", "Replace the CA"]).await?;
     let third = certificate_serials(world).await?;
-    check_all_replaced("every certificate is reissued by the new CA", &second, &third, verdicts);
+    check_all_replaced("every certificate is reissued by the new CA", &second, &third);
     Ok(())
 }
 
-async fn certificate_serials(world: &World) -> Result<BTreeSet<String>, ScenarioError> {
-    let nodes: Vec<NodeCredentials> =
-        world.ana().get_from_node(0, "/v1/cluster/certs").await.map_err(ScenarioError::new)?;
+async fn certificate_serials(world: &World) -> Result<BTreeSet<String>> {
+    let nodes: Vec<NodeCredentials> = world.ana().get_from_node(0, "/v1/cluster/certs").await?;
     let mut serials: BTreeSet<String> =
         nodes.into_iter().filter_map(|node| Some(node.credentials?.presents.serial)).collect();
     for site in &world.lab.sites {
-        let worker = site.worker_api.to_string();
-        let credentials: Credentials =
-            world.ana().get_from_worker(&worker, "/v1/certs").await.map_err(ScenarioError::new)?;
-        serials.insert(credentials.presents.serial);
+        serials.insert(world.get::<Credentials>(site, "/v1/certs").await?.presents.serial);
     }
     Ok(serials)
 }
 
-fn check_all_replaced(
-    check_name: &str,
-    before: &BTreeSet<String>,
-    after: &BTreeSet<String>,
-    verdicts: &mut Verdicts,
-) {
+fn check_all_replaced(check_name: &str, before: &BTreeSet<String>, after: &BTreeSet<String>) {
     let kept = before.intersection(after).count();
     let all = before.len() == 6 && after.len() == 6 && kept == 0;
-    verdicts.check(check_name, all, format!("{} of 6, {kept} of them unchanged", after.len()));
+    check(check_name, all, format!("{} of 6, {kept} of them unchanged", after.len()));
 }
 
-/// Lease renewal counts by outcome, summed over all workers.
-#[derive(Debug, Default)]
-struct RenewalCounts {
-    answered: u64,
-    retried: u64,
-    lost: u64,
-}
-
-impl RenewalCounts {
-    fn since(&self, earlier: &Self) -> Self {
-        Self {
-            answered: self.answered - earlier.answered,
-            retried: self.retried - earlier.retried,
-            lost: self.lost - earlier.lost,
+/// Returns the numbers of answered, retried and lost lease renewals, summed over all workers.
+async fn renewal_counts(world: &World) -> Result<[u64; 3]> {
+    let mut sums = [0; 3];
+    for site in &world.lab.sites {
+        let page = fetch_page(site.worker_health, "/metrics").await?;
+        for (sum, outcome) in sums.iter_mut().zip(["answered", "retried", "lost"]) {
+            let sample = format!("{RENEWALS_METRIC}{{outcome=\"{outcome}\"}} ");
+            let count =
+                page.lines().find_map(|line| line.strip_prefix(&sample)?.parse::<u64>().ok());
+            *sum += count.or_fail(format!("no {sample}on the metrics page of {}", site.name))?;
         }
     }
-}
-
-async fn renewal_counts(world: &World) -> Result<RenewalCounts, ScenarioError> {
-    let mut all = RenewalCounts::default();
-    for site in &world.lab.sites {
-        let page = fetch_page(site.worker_health, "/metrics").await.map_err(ScenarioError::new)?;
-        let count = |outcome: &str| -> Result<u64, ScenarioError> {
-            let sample = format!("{RENEWALS_METRIC}{{outcome=\"{outcome}\"}} ");
-            let found = page.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok());
-            found.ok_or_else(|| {
-                ScenarioError::new(format!("no {sample}on the metrics page of {}", site.name))
-            })
-        };
-        all.answered += count("answered")?;
-        all.retried += count("retried")?;
-        all.lost += count("lost")?;
-    }
-    Ok(all)
+    Ok(sums)
 }

@@ -1,687 +1,441 @@
-//! Injects each kind of fault into a random target, holds it for a while, and removes it.
+//! Injections that pick a random target, hold their fault for a while, and measure its effect.
 //!
-//! Every injection returns evidence of its effect, because a fault without an effect tests nothing.
+//! Every injection returns evidence of its effect, because a fault without an effect tests nothing. The caller heals.
 
-use crate::world::disks::{Disk, Disks};
-use crate::random_faults::holders::LeaseObserver;
-use super::kind::FaultKind;
-use crate::world::outages::OutageLog;
-use crate::world::time_shim::TimeShim;
-use crate::world::{POLL_INTERVAL, ScenarioError, World, now, since, sleep_until_elapsed};
-use cryptorun_core::model::promotion::{Outcome, State};
+use super::Trial;
+use crate::world::{Disk, HEALTH_TIMEOUT, World, is_done, is_partitioned};
 use cryptorun_core::model::report::DiskState;
 use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::time::{Millis, Timing};
-use cryptorun_core::wire::{PartitionState, Status};
-use cryptorun_lab::demo::layout::{REGIONS, Site};
-use cryptorun_lab::demo::stages::{scope_of, warm_scope};
-use cryptorun_lab::http;
-use cryptorun_lab::netns::Namespaces;
-use cryptorun_lab::protocol::{
-    Direction, KillSignal, LinkCommand, LinkStatus, ProcessState, ProcessStatus,
+use cryptorun_lab::demo::stages::holder_of;
+use cryptorun_lab::demo::{REGIONS, Site};
+use cryptorun_lab::probe::{
+    OrFail, POLL_INTERVAL, Result, ensure, now, since, sleep_until_elapsed, wait_for,
 };
-use cryptorun_platform::random::{Random, SeededRandom};
+use cryptorun_lab::protocol::{Direction, KillSignal, ProcessState, ProcessStatus};
+use cryptorun_lab::wan::RouteSettings;
+use cryptorun_platform::random::Random;
+use std::fmt::Display;
+use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::time::sleep;
 
 /// How long to wait for a process to restart, or for a leadership transfer to complete.
 const RESTART_TIMEOUT: Millis = Millis::secs(30);
 /// A short timeout is enough, because health endpoints respond from memory.
-const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 const PACKET_LOSS_PERCENT: u32 = 25;
-const FLAP_COUNT: u32 = 6;
+const FLAP_COUNT: u64 = 6;
 /// The text of `ENOSPC`, searched for anywhere in a process's log.
 const DISK_FULL: &str = "No space left on device";
 /// A clock rate error just below the 1 % that leases tolerate.
 const CLOCK_DRIFT_PPM: i64 = 9000;
 /// The time that a clock offset needs to appear in the regions' reports.
 const OFFSET_REPORT_DELAY: Millis = Millis::secs(8);
-/// The name of the firewall table for packet-drop rules. Only one such table exists at a time.
-const FIREWALL_TABLE: &str = "chaos";
 
-pub struct InjectionResult {
+/// The measured effect of one injection.
+pub struct Effect {
     pub target: String,
-    /// Evidence of the fault's effect: `Ok` if there was an effect, and `Err` if there was none.
-    pub effect: Result<String, String>,
+    pub is_observed: bool,
+    pub evidence: String,
 }
 
-impl InjectionResult {
-    fn new(target: impl Into<String>, effective: bool, evidence: String) -> Self {
-        let effect = if effective { Ok(evidence) } else { Err(evidence) };
-        Self { target: target.into(), effect }
+impl Effect {
+    fn new(target: impl Into<String>, is_observed: bool, evidence: String) -> Self {
+        Self { target: target.into(), is_observed, evidence }
     }
 }
 
-pub struct Injector<'a> {
-    pub world: &'a World,
-    pub outages: &'a OutageLog,
-    pub holders: &'a LeaseObserver,
-    pub random: &'a SeededRandom,
-    pub namespaces: Option<&'a Namespaces>,
-    pub shim: Option<&'a TimeShim>,
-    pub disks: Option<&'a Disks>,
+pub async fn kill_node(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    kill(world, &random_site(world).node_process_name()).await
 }
 
-impl Injector<'_> {
-    pub async fn inject(&self, kind: FaultKind) -> Result<InjectionResult, ScenarioError> {
-        match kind {
-            FaultKind::KillNode => {
-                let target = self.random_site().node_process_name();
-                self.kill(&target, vec![target.clone()]).await
-            }
-            FaultKind::KillLeader => {
-                let target = format!("node-{}", self.leader().await?);
-                self.kill(&target, vec![target.clone()]).await
-            }
-            FaultKind::KillWorker => {
-                let site = self.random_site();
-                self.outages.begin(site.name, kind.name());
-                self.kill(&site.worker_process_name(), vec![site.worker_process_name()]).await
-            }
-            FaultKind::KillRegion => {
-                let site = self.random_site();
-                self.outages.begin(site.name, kind.name());
-                self.kill(site.name, vec![site.node_process_name(), site.worker_process_name()])
-                    .await
-            }
-            FaultKind::StopNode => {
-                let site = self.random_site();
-                let span = Millis(self.ttl().0 + self.random_ms(self.ttl()));
-                self.freeze_for(&site.node_process_name(), site.node_health, span).await
-            }
-            FaultKind::StopWorker => {
-                let site = self.holder_site().await?;
-                self.outages.begin(site.name, kind.name());
-                let span = Millis(self.ttl().0 * 3 / 2 + self.random_ms(self.ttl()));
-                self.freeze_for(&site.worker_process_name(), site.worker_health, span).await
-            }
-            FaultKind::CutLink => self.cut(self.random_region_pair(), Direction::Both).await,
-            FaultKind::CutOneWay => self.cut(self.random_region_pair(), Direction::AToB).await,
-            FaultKind::IsolateRegion => {
-                let site = self.random_site();
-                self.outages.begin(site.name, kind.name());
-                self.cut((site.name, None), Direction::Both).await
-            }
-            FaultKind::FlapLink => self.flap().await,
-            FaultKind::SlowLink => self.slow_link().await,
-            FaultKind::LossyLink => self.drop_link_packets().await,
-            FaultKind::CutNodeFromPeers => self.cut_node_from_peers().await,
-            FaultKind::CutWorkerFromNodes => self.cut_worker_from_nodes(kind).await,
-            FaultKind::UnplugRegion => self.unplug(kind).await,
-            FaultKind::TransferLeader => self.transfer_leadership().await,
-            FaultKind::Switchover => self.switch_over().await,
-            FaultKind::RollingRestart => self.rolling_restart(kind).await,
-            FaultKind::LoseRegion => self.lose_region(kind).await,
-            FaultKind::ShiftWallClock => self.shift_wall_clock().await,
-            FaultKind::DriftClock => self.drift_clock().await,
-            FaultKind::SlowSyncs => self.slow_syncs().await,
-            FaultKind::FillNodeDisk => self.fill_disk(&self.disks()?.node).await,
-            FaultKind::FillWorkerDisk => {
-                let disk = &self.disks()?.worker;
-                self.outages.begin(disk.site.name, kind.name());
-                self.fill_disk(disk).await
-            }
+pub async fn kill_leader(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    kill(world, &world.leader().await?.node_process_name()).await
+}
+
+pub async fn kill_worker(trial: &Trial<'_>) -> Result<Effect> {
+    kill(trial.world, &random_outage(trial).worker_process_name()).await
+}
+
+pub async fn kill_region(trial: &Trial<'_>) -> Result<Effect> {
+    kill(trial.world, random_outage(trial).name).await
+}
+
+pub async fn freeze_node(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let site = random_site(world);
+    freeze(world, &site.node_process_name(), site.node_health, ttl_ms(world)).await
+}
+
+pub async fn freeze_holder(trial @ Trial { world, holder, .. }: &Trial<'_>) -> Result<Effect> {
+    trial.begin_outage(holder);
+    freeze(world, &holder.worker_process_name(), holder.worker_health, ttl_ms(world) * 3 / 2).await
+}
+
+pub async fn cut_link(trial: &Trial<'_>, direction: Direction) -> Result<Effect> {
+    let (a, b) = random_link(trial.world);
+    cut(trial.world, a, Some(b), direction).await
+}
+
+pub async fn isolate_region(trial: &Trial<'_>) -> Result<Effect> {
+    cut(trial.world, random_outage(trial).name, None, Direction::Both).await
+}
+
+pub async fn flap_link(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let (a, b) = random_link(world);
+    let cuts = || world.sum_over_links(a, Some(b), Direction::Both, |link| link.cuts);
+    let cut_ms = || world.sum_over_links(a, Some(b), Direction::Both, |link| link.cut_ms);
+    let (cuts_before, cut_ms_before) = (cuts(), cut_ms());
+    for _ in 0..FLAP_COUNT {
+        world.cut(a, Some(b), Direction::Both)?;
+        sleep(Duration::from_millis(100 + world.random.below(900))).await;
+        world.heal()?;
+        sleep(Duration::from_millis(100 + world.random.below(600))).await;
+    }
+    let (flaps, down) = (cuts() - cuts_before, Millis((cut_ms() - cut_ms_before) / 2));
+    let text = format!("down {} times, {down} in all", flaps / 2);
+    Ok(Effect::new(format!("{a} = {b}"), flaps == FLAP_COUNT * 2, text))
+}
+
+pub async fn slow_link(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let (a, b) = random_link(world);
+    let usual = world.sum_over_links(a, Some(b), Direction::Both, |link| link.delay_us);
+    let (slowed, begun, mut seen) = (usual * 3, now(), 0);
+    world.set_round_trip(a, b, slowed)?;
+    while since(begun).0 < ttl_ms(world) * 2 {
+        let regions = world.ana().regions().await.unwrap_or_default();
+        let report = regions.into_iter().find(|r| r.region.as_str() == a).and_then(|r| r.report);
+        let link = report.and_then(|it| it.control.into_iter().find(|(to, _)| to.as_str() == b));
+        if let Some(Reach::Up { rtt_us }) = link.map(|(_, link)| link.reach) {
+            seen = seen.max(rtt_us);
         }
+        sleep(POLL_INTERVAL * 2).await;
     }
+    let [from, to, reported] = [usual, slowed, seen].map(|us| us / 1000);
+    let text = format!("round trip {from} ms -> {to} ms, {reported} ms in the region's report");
+    Ok(Effect::new(format!("{a} = {b}"), seen >= slowed, text))
+}
 
-    fn ttl(&self) -> Millis {
-        Timing::of(self.world.options.profile()).ttl
+pub async fn lose_packets(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let (a, b) = random_link(world);
+    for (from, to) in [(a, b), (b, a)] {
+        let matches = match_routes(world, |route| route.from == from && route.to == to);
+        let some = matches.map(|it| format!("{it} numgen random mod 100 < {PACKET_LOSS_PERCENT}"));
+        world.drop_packets(from, &some)?;
     }
+    let (begun, namespaces) = (now(), world.namespaces()?);
+    sleep(Duration::from_millis(ttl_ms(world) * 2)).await;
+    let lost = namespaces.dropped_packets(a)? + namespaces.dropped_packets(b)?;
+    let text = format!("{lost} packets of {PACKET_LOSS_PERCENT} % lost in {}", since(begun));
+    Ok(Effect::new(format!("{a} = {b}"), lost > 0, text))
+}
 
-    fn random_ms(&self, most: Millis) -> u64 {
-        self.random.below(most.0)
-    }
+/// Drops the Raft traffic of one node, and nothing else.
+pub async fn cut_node(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let site = random_site(world);
+    let outgoing = match_routes(world, |route| route.from == site.name && route.purpose == "raft");
+    world.drop_packets(site.name, &[outgoing, match_ports(site.node_raft.port())].concat())?;
+    watch_partition_mode(world, site, site.node_process_name(), site.node_health).await
+}
 
-    /// Returns a random fault duration: longer than a lease, but well below the failure detection time.
-    fn fault_duration(&self) -> Millis {
-        Millis(self.ttl().0 + 1000 + self.random_ms(self.ttl()))
-    }
+/// Drops the traffic between the holder's worker and all nodes, and nothing else.
+pub async fn cut_worker(trial @ Trial { world, holder: site, .. }: &Trial<'_>) -> Result<Effect> {
+    trial.begin_outage(site);
+    let remote = match_routes(world, |route| route.from == site.name && route.purpose == "api");
+    // Match only traffic within the region, so that users can still reach the node.
+    let (ip, port) = (site.node_api.ip(), site.node_api.port());
+    let local = match_ports(port).map(|it| format!("ip saddr {ip} ip daddr {ip} {it}"));
+    world.drop_packets(site.name, &[remote, local].concat())?;
+    watch_partition_mode(world, site, site.worker_process_name(), site.worker_health).await
+}
 
-    fn random_site(&self) -> &Site {
-        let at = self.random.below(self.world.lab.sites.len() as u64);
-        &self.world.lab.sites[usize::try_from(at).unwrap_or(0)]
-    }
-
-    fn random_region_pair(&self) -> (&'static str, Option<&'static str>) {
-        let a = usize::try_from(self.random.below(3)).unwrap_or(0);
-        let b = (a + 1 + usize::try_from(self.random.below(2)).unwrap_or(0)) % 3;
-        (REGIONS[a], Some(REGIONS[b]))
-    }
-
-    async fn leader(&self) -> Result<String, ScenarioError> {
-        let status = self.world.status().await?;
-        status
-            .at
-            .leader
-            .map(|leader| leader.to_string())
-            .ok_or_else(|| ScenarioError::new("no leader"))
-    }
-
-    async fn holder_site(&self) -> Result<&Site, ScenarioError> {
-        let status = self.world.status().await?;
-        self.world
-            .site(&holder(&status).ok_or_else(|| ScenarioError::new("warm/global has no holder"))?)
-    }
-
-    fn process(&self, name: &str) -> Option<ProcessStatus> {
-        self.world.lab.supervisor.status().into_iter().find(|process| process.name == name)
-    }
-
-    fn starts(&self, name: &str) -> u64 {
-        self.process(name).map_or(0, |process| process.starts)
-    }
-
-    async fn wait_for_restart(
-        &self,
-        name: &str,
-        starts: u64,
-    ) -> Result<ProcessStatus, ScenarioError> {
-        self.world
-            .wait_for(&format!("{name} running again"), RESTART_TIMEOUT, async |_| {
-                let process = self.process(name).filter(|p| p.pid.is_some() && p.starts > starts);
-                process.map(Some).ok_or_else(|| format!("{name} is down"))
-            })
-            .await
-    }
-
-    async fn kill(
-        &self,
-        target: &str,
-        processes: Vec<String>,
-    ) -> Result<InjectionResult, ScenarioError> {
-        // Kill at a random point in the batch and renewal cycles.
-        tokio::time::sleep(Duration::from_millis(self.random.below(1000))).await;
-        let before: Vec<u64> = processes.iter().map(|name| self.starts(name)).collect();
-        self.world.lab.supervisor.kill(target, KillSignal::Kill, false)?;
-        self.record_kills(&processes);
-        let killed = now();
-        let (mut ends, mut by_signal) = (Vec::new(), true);
-        for (name, starts) in processes.iter().zip(before) {
-            let process = self.wait_for_restart(name, starts).await?;
-            let end = process.last_end.unwrap_or_default();
-            by_signal &= end == "signal 9";
-            ends.push(format!("{end}, start {}", process.starts));
-        }
-        let text = format!("{}, all up after {}", ends.join("; "), since(killed));
-        Ok(InjectionResult::new(target, by_signal, text))
-    }
-
-    /// Records the exit of each worker in `processes`, which ends the worker's leases.
-    fn record_kills(&self, processes: &[String]) {
-        for region in processes.iter().filter_map(|name| name.strip_prefix("worker-")) {
-            self.holders.record_exit(region, false);
-        }
-    }
-
-    async fn freeze_for(
-        &self,
-        name: &str,
-        health: SocketAddr,
-        span: Millis,
-    ) -> Result<InjectionResult, ScenarioError> {
-        self.world.lab.supervisor.freeze(name)?;
-        let stopped = now();
-        let (mut probes, mut responses) = (0, 0);
-        while since(stopped) < span {
+pub async fn unplug_region(trial: &Trial<'_>) -> Result<Effect> {
+    let site = random_outage(trial);
+    trial.world.unplug(site.name)?;
+    let (begun, mut probes, mut responses) = (now(), 0, 0);
+    while since(begun) < fault_duration(trial.world) {
+        for health in [site.node_health, site.worker_health] {
             probes += 1;
-            responses += u32::from(health_responds(health).await);
-            tokio::time::sleep(POLL_INTERVAL * 3).await;
+            responses += u32::from(is_partitioned(health, PROBE_TIMEOUT).await.is_ok());
         }
-        let process = self.process(name);
-        let frozen = process.as_ref().is_some_and(|p| p.state == ProcessState::Frozen);
-        let sleeping = process.and_then(|p| p.pid).and_then(kernel_state) == Some('T');
-        self.world.lab.supervisor.thaw(name)?;
-        let text =
-            format!("state T for {}, {responses} of {probes} probes succeeded", since(stopped));
-        Ok(InjectionResult::new(name, frozen && sleeping && responses == 0, text))
+        sleep(POLL_INTERVAL).await;
     }
+    let text = format!("unplugged for {}, {responses} of {probes} probes succeeded", since(begun));
+    Ok(Effect::new(site.name, responses == 0, text))
+}
 
-    fn change_links(&self, act: &LinkCommand) -> Result<(), ScenarioError> {
-        self.world.lab.links.apply(act)?;
-        Ok(())
-    }
+pub async fn transfer_leadership(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let from = world.leader().await?.name;
+    let (to, begun) = (random_other_site(world, from)?.name, now());
+    world.run_cli(&["cluster", "transfer-leader", "--to", to], &[0]).await?;
+    let leads = wait_for("the new leader", RESTART_TIMEOUT, async || {
+        let leader = world.ana().status().await?.at.leader.or_fail("no leader")?;
+        ensure(leader.as_str() == to, format!("{leader} leads"))
+    });
+    Ok(Effect::new(to, leads.await.is_ok(), format!("{from} -> {to} in {}", since(begun))))
+}
 
-    fn heal(&self) -> Result<(), ScenarioError> {
-        self.change_links(&LinkCommand::Heal { a: None, b: None, direction: Direction::Both })
-    }
+pub async fn switch_over(Trial { world, holder, .. }: &Trial<'_>) -> Result<Effect> {
+    let (from, to, begun) = (holder.name, random_other_site(world, holder.name)?.name, now());
+    let id = world.request_switchover(to).await?;
+    let ended = world.wait_for_promotion_end(id, Millis::secs(120)).await?;
+    let text = format!("{id} {from} -> {to}: {:?} in {}", ended.state, since(begun));
+    Ok(Effect::new(to, is_done(&ended), text))
+}
 
-    /// Returns the status of the directed links between `a` and `b`, or between `a` and all regions if `b` is `None`.
-    fn paths(&self, (a, b): (&str, Option<&str>), direction: Direction) -> Vec<LinkStatus> {
-        let is = |from: &str, to: &str| from == a && b.is_none_or(|b| b == to);
-        let all = self.world.lab.links.status().into_iter();
-        all.filter(|path| match direction {
-            Direction::Both => is(&path.from, &path.to) || is(&path.to, &path.from),
-            Direction::AToB => is(&path.from, &path.to),
-            Direction::BToA => is(&path.to, &path.from),
+pub async fn rolling_restart(trial @ Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let sites = &world.lab.sites;
+    let nodes = sites.iter().map(|it| (it.node_process_name(), it.node_health, None));
+    let workers = sites.iter().map(|it| (it.worker_process_name(), it.worker_health, Some(it)));
+    let (begun, mut ends) = (now(), Vec::new());
+    for (name, health, outage) in nodes.chain(workers) {
+        if let Some(site) = outage {
+            trial.begin_outage(site);
+        }
+        ends.extend(restart(world, &name, KillSignal::Term).await?);
+        wait_for(&format!("{name} responding"), RESTART_TIMEOUT, async || {
+            ensure(!is_partitioned(health, HEALTH_TIMEOUT).await?, "no quorum")
         })
-        .collect()
+        .await?;
     }
+    let text = format!("{} in {}", ends.join(", "), since(begun));
+    Ok(Effect::new("3 nodes, 3 workers", ends.iter().all(|end| end == "exit 0"), text))
+}
 
-    fn delivered_bytes(&self, pair: (&str, Option<&str>), direction: Direction) -> u64 {
-        self.paths(pair, direction).iter().map(|path| path.bytes).sum()
-    }
+/// Kills the holder's region, and keeps it down until the approved failover has moved the scope.
+pub async fn lose_region(trial @ Trial { world, holder, .. }: &Trial<'_>) -> Result<Effect> {
+    trial.begin_outage(holder);
+    world.keep_down(holder.name, KillSignal::Kill)?;
+    let (lost, timeout) = (now(), Millis(world.options.detection().0 + 60_000));
+    let moved = wait_for("a new holder", timeout, async || {
+        let status = world.ana().status().await?;
+        let to = holder_of(&status, &trial.scope).filter(|to| *to != holder.name);
+        let to = to.or_fail("no other region holds the scope")?;
+        Ok(format!("{to} holds the scope {} later", since(lost)))
+    });
+    let moved = moved.await;
+    Ok(Effect::new(holder.name, moved.is_ok(), moved.unwrap_or_else(|it| it.to_string())))
+}
 
-    async fn cut(
-        &self,
-        (a, b): (&str, Option<&str>),
-        direction: Direction,
-    ) -> Result<InjectionResult, ScenarioError> {
-        let (begun, was) = (now(), self.delivered_bytes((a, b), direction));
-        sleep_until_elapsed(begun, Millis(600)).await;
-        let flowed = self.delivered_bytes((a, b), direction) - was;
-        self.change_links(&LinkCommand::Cut { a: a.into(), b: b.map(Into::into), direction })?;
-        let cut = now();
-        // Let the bytes that were in flight at the cut arrive before counting.
-        sleep_until_elapsed(cut, Millis(100)).await;
-        let at_cut = self.delivered_bytes((a, b), direction);
-        sleep_until_elapsed(cut, self.fault_duration()).await;
-        let leaked = self.delivered_bytes((a, b), direction) - at_cut;
-        let held: u64 = self.paths((a, b), direction).iter().map(|path| path.held_bytes).sum();
-        let span = since(cut);
-        self.heal()?;
-        let target = match (direction, b) {
-            (Direction::AToB, Some(b)) => format!("{a} > {b}"),
-            (_, Some(b)) => format!("{a} = {b}"),
-            (_, None) => a.to_owned(),
-        };
-        let text =
-            format!("{leaked} bytes in {span} ({flowed} in 600ms before), {held} held at the end");
-        Ok(InjectionResult::new(target, flowed > 0 && leaked == 0, text))
-    }
-
-    async fn flap(&self) -> Result<InjectionResult, ScenarioError> {
-        let (a, b) = self.random_region_pair();
-        let cuts = || self.paths((a, b), Direction::Both).iter().map(|p| p.cuts).sum::<u64>();
-        let lasted = || self.paths((a, b), Direction::Both).iter().map(|p| p.cut_ms).sum::<u64>();
-        let (cuts_before, lasted_before) = (cuts(), lasted());
-        for _ in 0..FLAP_COUNT {
-            let act =
-                LinkCommand::Cut { a: a.into(), b: b.map(Into::into), direction: Direction::Both };
-            self.change_links(&act)?;
-            tokio::time::sleep(Duration::from_millis(100 + self.random.below(900))).await;
-            self.heal()?;
-            tokio::time::sleep(Duration::from_millis(100 + self.random.below(600))).await;
+/// Steps a follower's wall clock forward or backward.
+pub async fn shift_wall_clock(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let site = random_other_site(world, world.leader().await?.name)?;
+    let by = (1000 + world.random.below(3000)).cast_signed() * random_sign(world);
+    world.skew_clock(&site.node_process_name(), 0, by)?;
+    let (begun, mut seen) = (now(), 0_i64);
+    while since(begun) < fault_duration(world) || since(begun) < OFFSET_REPORT_DELAY {
+        let regions = world.ana().regions().await.unwrap_or_default();
+        let others = regions.iter().filter(|region| region.region.as_str() != site.name);
+        let reports = others.filter_map(|region| region.report.as_ref());
+        let measured = reports.filter_map(|r| r.offsets.get(site.name).map(|o| o.ms));
+        // Use the smaller of the offsets that the two other regions measure.
+        let offset = measured.min_by_key(|offset| offset.abs()).unwrap_or(0);
+        if (offset - by).abs() < (seen - by).abs() {
+            seen = offset;
         }
-        let (flaps, down) = (cuts() - cuts_before, Millis((lasted() - lasted_before) / 2));
-        let text = format!("down {} times, {down} in all", flaps / 2);
-        Ok(InjectionResult::new(pair_name(a, b), flaps == u64::from(FLAP_COUNT) * 2, text))
+        sleep(POLL_INTERVAL * 3).await;
     }
+    let text = format!("by {by} ms for {}, {seen} ms in the other regions' reports", since(begun));
+    Ok(Effect::new(site.node_process_name(), (seen - by).abs() < by.abs() / 2, text))
+}
 
-    async fn slow_link(&self) -> Result<InjectionResult, ScenarioError> {
-        let (a, b) = self.random_region_pair();
-        let usual: u64 = self.paths((a, b), Direction::Both).iter().map(|path| path.delay_us).sum();
-        let slowed = usual * 3;
-        let delay = |rtt_us| LinkCommand::Delay { a: a.into(), b: b.map(Into::into), rtt_us };
-        self.change_links(&delay(slowed))?;
-        let begun = now();
-        let mut seen = 0;
-        while since(begun).0 < self.ttl().0 * 2 {
-            let regions = self.world.ana().regions().await.unwrap_or_default();
-            let report =
-                regions.into_iter().find(|r| r.region.as_str() == a).and_then(|r| r.report);
-            let reach = report.and_then(|report| {
-                let to = b.and_then(|b| report.control.iter().find(|(r, _)| r.as_str() == b));
-                to.map(|(_, link)| link.reach)
-            });
-            if let Some(Reach::Up { rtt_us }) = reach {
-                seen = seen.max(rtt_us);
-            }
-            tokio::time::sleep(POLL_INTERVAL * 2).await;
-        }
-        self.change_links(&delay(usual))?;
-        let text = format!(
-            "round trip {} ms -> {} ms, {} ms in the region's report",
-            usual / 1000,
-            slowed / 1000,
-            seen / 1000
-        );
-        Ok(InjectionResult::new(pair_name(a, b), seen >= slowed, text))
-    }
+/// Makes a process's clock run fast or slow, at a rate that leases tolerate and the process cannot detect.
+pub async fn drift_clock(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let (name, shim) = (random_process(world), world.shim()?);
+    let ppm = CLOCK_DRIFT_PPM * random_sign(world);
+    let (ahead_before, reads_before, begun) =
+        (shim.ahead_ms(&name), shim.clock_reads(&name)?, now());
+    world.skew_clock(&name, ppm, 0)?;
+    sleep(Duration::from_millis(ttl_ms(world) * 3)).await;
+    let gained = shim.ahead_ms(&name) - ahead_before;
+    let reads = shim.clock_reads(&name)? - reads_before;
+    let text = format!("{ppm} ppm for {}: {gained} ms, {reads} readings", since(begun));
+    Ok(Effect::new(name, gained != 0 && reads > 0, text))
+}
 
-    fn require_namespaces(&self) -> Result<&Namespaces, ScenarioError> {
-        self.namespaces.ok_or_else(|| ScenarioError::new("network namespaces are not available"))
-    }
+pub async fn slow_syncs(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    let (name, shim) = (random_process(world), world.shim()?);
+    let (by, before, begun) = (50 + world.random.below(450), shim.delayed_syncs(&name)?, now());
+    world.slow_syncs(&name, by)?;
+    sleep(fault_duration(world).to_duration()).await;
+    let slowed = shim.delayed_syncs(&name)? - before;
+    let text = format!("{slowed} syncs took {by} ms longer in {}", since(begun));
+    Ok(Effect::new(name, slowed > 0, text))
+}
 
-    /// Returns the ports that region `from` connects to, as an nftables set. An empty `purposes` selects all ports.
-    fn ports(&self, from: &str, to: Option<&str>, purposes: &[&str]) -> String {
-        let routes = self.world.lab.routes.iter().filter(|route| {
-            route.from == from
-                && to.is_none_or(|to| route.to == to)
-                && (purposes.is_empty() || purposes.contains(&route.purpose.as_str()))
-        });
-        let ports: Vec<String> = routes.map(|route| route.listen.port().to_string()).collect();
-        format!("{{ {} }}", ports.join(", "))
-    }
+pub async fn fill_node_disk(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+    fill_disk(world, &world.disks()?.node).await
+}
 
-    async fn drop_link_packets(&self) -> Result<InjectionResult, ScenarioError> {
-        let (a, b) = self.random_region_pair();
-        let namespaces = self.require_namespaces()?;
-        let some = format!("numgen random mod 100 < {PACKET_LOSS_PERCENT}");
-        for (from, to) in [(Some(a), b), (b, Some(a))] {
-            let Some(from) = from else { continue };
-            let ports = self.ports(from, to, &[]);
-            let matches =
-                [format!("tcp dport {ports} {some}"), format!("tcp sport {ports} {some}")];
-            namespaces.drop_packets(from, FIREWALL_TABLE, &matches)?;
-        }
-        let begun = now();
-        sleep_until_elapsed(begun, Millis(self.ttl().0 * 2)).await;
-        let mut lost = 0;
-        for region in [Some(a), b].into_iter().flatten() {
-            lost += namespaces.stop_dropping_packets(region, FIREWALL_TABLE)?;
-        }
-        let text = format!("{lost} packets of {PACKET_LOSS_PERCENT} % lost in {}", since(begun));
-        Ok(InjectionResult::new(pair_name(a, b), lost > 0, text))
-    }
+pub async fn fill_worker_disk(trial: &Trial<'_>) -> Result<Effect> {
+    let disk = &trial.world.disks()?.worker;
+    trial.begin_outage(&disk.site);
+    fill_disk(trial.world, disk).await
+}
 
-    async fn cut_node_from_peers(&self) -> Result<InjectionResult, ScenarioError> {
-        let (site, namespaces) = (self.random_site(), self.require_namespaces()?);
-        let ports = self.ports(site.name, None, &["raft"]);
-        let own = site.node_raft.port();
-        let matches = [
-            format!("tcp dport {ports}"),
-            format!("tcp sport {ports}"),
-            format!("tcp dport {own}"),
-            format!("tcp sport {own}"),
-        ];
-        namespaces.drop_packets(site.name, FIREWALL_TABLE, &matches)?;
-        let (reported_after, span) = self.watch_partition_mode(site.node_health).await;
-        let lost = namespaces.stop_dropping_packets(site.name, FIREWALL_TABLE)?;
-        let text = format!(
-            "{lost} packets dropped in {span}, {}",
-            describe_partition_mode(reported_after)
-        );
-        Ok(InjectionResult::new(
-            site.node_process_name(),
-            lost > 0 && reported_after.is_some(),
-            text,
-        ))
-    }
-
-    async fn cut_worker_from_nodes(
-        &self,
-        kind: FaultKind,
-    ) -> Result<InjectionResult, ScenarioError> {
-        let (site, namespaces) = (self.holder_site().await?, self.require_namespaces()?);
-        self.outages.begin(site.name, kind.name());
-        let ports = self.ports(site.name, None, &["api"]);
-        let (own, at) = (site.node_api.port(), site.node_api.ip());
-        let matches = [
-            format!("tcp dport {ports}"),
-            format!("tcp sport {ports}"),
-            // Match only traffic within the region, so that users can still reach the node.
-            format!("ip saddr {at} ip daddr {at} tcp dport {own}"),
-            format!("ip saddr {at} ip daddr {at} tcp sport {own}"),
-        ];
-        namespaces.drop_packets(site.name, FIREWALL_TABLE, &matches)?;
-        let (reported_after, span) = self.watch_partition_mode(site.worker_health).await;
-        let lost = namespaces.stop_dropping_packets(site.name, FIREWALL_TABLE)?;
-        let text = format!(
-            "{lost} packets dropped in {span}, {}",
-            describe_partition_mode(reported_after)
-        );
-        Ok(InjectionResult::new(
-            site.worker_process_name(),
-            lost > 0 && reported_after.is_some(),
-            text,
-        ))
-    }
-
-    /// Polls a process for the duration of a fault. Returns when it first reported partition mode, and the total time.
-    async fn watch_partition_mode(&self, health: SocketAddr) -> (Option<Millis>, Millis) {
-        let (begun, span) = (now(), Millis(self.fault_duration().0 + self.ttl().0));
-        let mut reported_after = None;
-        while since(begun) < span {
-            let state = http::get::<PartitionState>(health, "/partition", HEALTH_TIMEOUT).await;
-            if reported_after.is_none() && state.is_ok_and(|state| state.partition_mode) {
-                reported_after = Some(since(begun));
-            }
-            tokio::time::sleep(POLL_INTERVAL * 2).await;
-        }
-        (reported_after, since(begun))
-    }
-
-    async fn unplug(&self, kind: FaultKind) -> Result<InjectionResult, ScenarioError> {
-        let (site, namespaces) = (self.random_site(), self.require_namespaces()?);
-        self.outages.begin(site.name, kind.name());
-        namespaces.set_link_up(site.name, false)?;
-        let begun = now();
-        let (mut probes, mut responses) = (0, 0);
-        while since(begun) < self.fault_duration() {
-            for health in [site.node_health, site.worker_health] {
-                probes += 1;
-                responses += u32::from(health_responds(health).await);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        namespaces.set_link_up(site.name, true)?;
-        let text =
-            format!("unplugged for {}, {responses} of {probes} probes succeeded", since(begun));
-        Ok(InjectionResult::new(site.name, responses == 0, text))
-    }
-
-    async fn transfer_leadership(&self) -> Result<InjectionResult, ScenarioError> {
-        let leader = self.leader().await?;
-        let others: Vec<&str> = REGIONS.into_iter().filter(|region| *region != leader).collect();
-        let to = others[usize::try_from(self.random.below(2)).unwrap_or(0)];
-        let begun = now();
-        let args = ["cluster", "transfer-leader", "--to", to];
-        self.world.run_cli(self.world.ana(), &args, &[0]).await?;
-        let leads = self
-            .world
-            .wait_for("the new leader", RESTART_TIMEOUT, async |world| {
-                let status = world.ana().status().await?;
-                let leader = status.at.leader.map_or(String::new(), |leader| leader.to_string());
-                if leader == to { Ok(Some(())) } else { Err(format!("{leader} leads")) }
-            })
-            .await;
-        let text = format!("{leader} -> {to} in {}", since(begun));
-        Ok(InjectionResult::new(to, leads.is_ok(), text))
-    }
-
-    async fn switch_over(&self) -> Result<InjectionResult, ScenarioError> {
-        let from = self.holder_site().await?.name;
-        let others: Vec<&str> = REGIONS.into_iter().filter(|region| *region != from).collect();
-        let to = others[usize::try_from(self.random.below(2)).unwrap_or(0)];
-        let begun = now();
-        let id = self.world.request_switchover(to).await?;
-        let ended = self.world.wait_for_promotion_end(id, Millis::secs(120)).await?;
-        let done = ended.promotion.state == State::Ended(Outcome::Done);
-        let text = format!("{id} {from} -> {to}: {:?} in {}", ended.promotion.state, since(begun));
-        Ok(InjectionResult::new(to, done, text))
-    }
-
-    async fn rolling_restart(&self, kind: FaultKind) -> Result<InjectionResult, ScenarioError> {
-        let sites = &self.world.lab.sites;
-        let nodes = sites.iter().map(|site| (site.node_process_name(), site, false));
-        let workers = sites.iter().map(|site| (site.worker_process_name(), site, true));
-        let (begun, mut clean, mut ends) = (now(), true, Vec::new());
-        for (name, site, worker) in nodes.chain(workers) {
-            if worker {
-                self.outages.begin(site.name, kind.name());
-            }
-            let starts = self.starts(&name);
-            self.world.lab.supervisor.kill(&name, KillSignal::Term, false)?;
-            if worker {
-                self.holders.record_exit(site.name, true);
-            }
-            let process = self.wait_for_restart(&name, starts).await?;
-            let end = process.last_end.unwrap_or_default();
-            clean &= end == "exit 0";
-            ends.push(end);
-            let health = if worker { site.worker_health } else { site.node_health };
-            self.world
-                .wait_for(&format!("{name} responding"), RESTART_TIMEOUT, async |world| {
-                    let state = world.partition(health).await?;
-                    if state.partition_mode { Err("no quorum".to_owned()) } else { Ok(Some(())) }
-                })
-                .await?;
-        }
-        let text = format!("{} in {}", ends.join(", "), since(begun));
-        Ok(InjectionResult::new("3 nodes, 3 workers", clean, text))
-    }
-
-    fn shim(&self) -> Result<&TimeShim, ScenarioError> {
-        self.shim.ok_or_else(|| ScenarioError::new("the time shim is not available"))
-    }
-
-    fn disks(&self) -> Result<&Disks, ScenarioError> {
-        self.disks.ok_or_else(|| ScenarioError::new("the small disks are not mounted"))
-    }
-
-    fn random_process(&self) -> String {
-        let site = self.random_site();
-        if self.random.below(2) == 0 {
-            site.node_process_name()
-        } else {
-            site.worker_process_name()
-        }
-    }
-
-    /// Steps a follower's wall clock forward or backward, and later restores it.
-    async fn shift_wall_clock(&self) -> Result<InjectionResult, ScenarioError> {
-        let (leader, shim) = (self.leader().await?, self.shim()?);
-        let others: Vec<&Site> =
-            self.world.lab.sites.iter().filter(|site| site.name != leader).collect();
-        let site = others[usize::try_from(self.random.below(2)).unwrap_or(0)];
-        let by = i64::try_from(1000 + self.random.below(3000)).unwrap_or(1000);
-        let by = if self.random.below(2) == 0 { by } else { -by };
-        let name = site.node_process_name();
-        shim.set_clock(&name, 0, by)?;
-        let (begun, mut seen) = (now(), 0_i64);
-        while since(begun) < self.fault_duration() || since(begun) < OFFSET_REPORT_DELAY {
-            let regions = self.world.ana().regions().await.unwrap_or_default();
-            let others = regions.iter().filter(|region| region.region.as_str() != site.name);
-            let reports = others.filter_map(|region| region.report.as_ref());
-            let measured = reports.filter_map(|r| r.offsets.get(site.name).map(|o| o.ms));
-            // Use the smaller of the offsets that the two other regions measure.
-            let offset = measured.min_by_key(|offset| offset.abs()).unwrap_or(0);
-            if (offset - by).abs() < (seen - by).abs() {
-                seen = offset;
-            }
-            tokio::time::sleep(POLL_INTERVAL * 3).await;
-        }
-        shim.set_clock(&name, 0, 0)?;
-        let text =
-            format!("by {by} ms for {}, {seen} ms in the other regions' reports", since(begun));
-        Ok(InjectionResult::new(name, (seen - by).abs() < by.abs() / 2, text))
-    }
-
-    /// Makes a process's clock run fast or slow, at a rate that leases tolerate and the process cannot detect.
-    async fn drift_clock(&self) -> Result<InjectionResult, ScenarioError> {
-        let (name, shim) = (self.random_process(), self.shim()?);
-        let ppm = if self.random.below(2) == 0 { CLOCK_DRIFT_PPM } else { -CLOCK_DRIFT_PPM };
-        let (before, read) = (shim.ahead_ms(&name), shim.clock_reads(&name)?);
-        shim.set_clock(&name, ppm, 0)?;
-        let begun = now();
-        sleep_until_elapsed(begun, Millis(self.ttl().0 * 3)).await;
-        shim.set_clock(&name, 0, 0)?;
-        let gained = shim.ahead_ms(&name) - before;
-        let reads = shim.clock_reads(&name)? - read;
-        let text = format!("{ppm} ppm for {}: {gained} ms, {reads} readings", since(begun));
-        Ok(InjectionResult::new(name, gained != 0 && reads > 0, text))
-    }
-
-    async fn slow_syncs(&self) -> Result<InjectionResult, ScenarioError> {
-        let (name, shim) = (self.random_process(), self.shim()?);
-        let by = 50 + self.random.below(450);
-        let before = shim.delayed_syncs(&name)?;
-        shim.slow_syncs(&name, by)?;
-        let begun = now();
-        sleep_until_elapsed(begun, self.fault_duration()).await;
-        shim.slow_syncs(&name, 0)?;
-        let slowed = shim.delayed_syncs(&name)? - before;
-        let text = format!("{slowed} syncs took {by} ms longer in {}", since(begun));
-        Ok(InjectionResult::new(name, slowed > 0, text))
-    }
-
-    /// Fills a process's disk. A worker preallocates its files and may not notice, so a process that logs no error is
-    /// killed and must restart on the full disk.
-    async fn fill_disk(&self, disk: &Disk) -> Result<InjectionResult, ScenarioError> {
-        let named = || self.world.log_of(&disk.process).matches(DISK_FULL).count();
-        let (starts, named_before) = (self.starts(&disk.process), named());
+/// Fills a process's disk. A worker preallocates its files and may not notice, so a process that logs no error is
+/// killed and must restart on the full disk.
+async fn fill_disk(world: &World, disk: &Disk) -> Result<Effect> {
+    let errors = || world.log_of(&disk.process).matches(DISK_FULL).count();
+    let starts = || world.process(&disk.process).map_or(0, |process| process.starts);
+    let (starts_before, errors_before) = (starts(), errors());
+    world.fill_disk(disk)?;
+    let (begun, span) = (now(), fault_duration(world));
+    let (mut full, mut killed, mut reported) = (true, false, false);
+    while since(begun) < span {
+        sleep(POLL_INTERVAL * 3).await;
+        // Refill any space that the process freed by exiting.
         disk.fill()?;
-        let (begun, span) = (now(), self.fault_duration());
-        let (mut full, mut killed, mut reported) = (true, false, false);
-        while since(begun) < span {
-            tokio::time::sleep(POLL_INTERVAL * 3).await;
-            // Refill any space that the process freed by exiting.
-            disk.fill()?;
-            full &= disk.free_bytes()? < 4096;
-            let regions = self.world.ana().regions().await.unwrap_or_default();
-            reported |= regions
-                .into_iter()
-                .filter(|region| region.region.as_str() == disk.site.name)
-                .any(|region| region.report.is_some_and(|r| r.disk == DiskState::Full));
-            if !killed && since(begun).0 > span.0 / 2 && named() == named_before {
-                self.world.lab.supervisor.kill(&disk.process, KillSignal::Kill, false)?;
-                self.record_kills(std::slice::from_ref(&disk.process));
-                killed = true;
-            }
+        full &= disk.free_bytes()? < 4096;
+        let mut regions = world.ana().regions().await.unwrap_or_default().into_iter();
+        let report =
+            regions.find(|it| it.region.as_str() == disk.site.name).and_then(|it| it.report);
+        reported |= report.is_some_and(|report| report.disk == DiskState::Full);
+        if !killed && since(begun).0 > span.0 / 2 && errors() == errors_before {
+            world.kill(&disk.process, KillSignal::Kill)?;
+            killed = true;
         }
-        disk.clear()?;
-        let ends = self.starts(&disk.process) - starts;
-        let named = named() - named_before;
-        let text = format!(
-            "full for {}{}; exited {ends} times, logged the error {named} times, reported: {reported}",
-            since(begun),
-            if killed { ", killed meanwhile" } else { "" },
-        );
-        let had_effect = named > 0 || reported || ends > 0;
-        Ok(InjectionResult::new(disk.process.clone(), full && had_effect, text))
     }
+    let (exits, logged) = (starts() - starts_before, errors() - errors_before);
+    let text = format!(
+        "full for {}{}; exited {exits} times, logged the error {logged} times, reported: {reported}",
+        since(begun),
+        if killed { ", killed meanwhile" } else { "" },
+    );
+    Ok(Effect::new(&disk.process, full && (logged > 0 || reported || exits > 0), text))
+}
 
-    /// Kills the holder's region, and keeps it down until the approved failover has moved the scope.
-    async fn lose_region(&self, kind: FaultKind) -> Result<InjectionResult, ScenarioError> {
-        let site = self.holder_site().await?;
-        self.outages.begin(site.name, kind.name());
-        self.world.lab.supervisor.kill(site.name, KillSignal::Kill, true)?;
-        self.record_kills(&[site.worker_process_name()]);
-        let lost = now();
-        let timeout = Millis(self.world.options.detection().0 + 60_000);
-        let moved = self
-            .world
-            .wait_for("a new holder", timeout, async |world| {
-                let status = world.ana().status().await?;
-                match holder(&status) {
-                    Some(holder) if holder != site.name => Ok(Some(holder)),
-                    _ => Err("no other region holds the scope".to_owned()),
-                }
-            })
-            .await;
-        self.world.lab.supervisor.start_again(site.name)?;
-        Ok(match moved {
-            Ok(to) => InjectionResult::new(
-                site.name,
-                true,
-                format!("{to} holds the scope {} later", since(lost)),
-            ),
-            Err(error) => InjectionResult::new(site.name, false, error.to_string()),
-        })
+async fn kill(world: &World, target: &str) -> Result<Effect> {
+    // Kill at a random point in the batch and renewal cycles.
+    sleep(Duration::from_millis(world.random.below(1000))).await;
+    let (killed, ends) = (now(), restart(world, target, KillSignal::Kill).await?);
+    let text = format!("{}, all up after {}", ends.join("; "), since(killed));
+    Ok(Effect::new(target, ends.iter().all(|end| end == "signal 9"), text))
+}
+
+/// Kills a process or a region, and waits until it runs again. Returns how each process ended.
+async fn restart(world: &World, target: &str, signal: KillSignal) -> Result<Vec<String>> {
+    let mut ends = Vec::new();
+    for ProcessStatus { name, starts, .. } in world.kill(target, signal)? {
+        let event = format!("{name} running again");
+        let restarted = wait_for(&event, RESTART_TIMEOUT, async || {
+            world.process(&name).filter(|p| p.pid.is_some() && p.starts > starts).or_fail("down")
+        });
+        ends.push(restarted.await?.last_end.unwrap_or_default());
     }
+    Ok(ends)
 }
 
-fn describe_partition_mode(reported_after: Option<Millis>) -> String {
-    match reported_after {
-        Some(after) => format!("partition_mode after {after}"),
-        None => "partition_mode never reported".to_owned(),
+/// Freezes a process for `min_ms` plus a random part of a lease's duration.
+async fn freeze(world: &World, name: &str, health: SocketAddr, min_ms: u64) -> Result<Effect> {
+    let span = Millis(min_ms + world.random.below(ttl_ms(world)));
+    world.freeze(name)?;
+    let (stopped, mut probes, mut responses) = (now(), 0, 0);
+    while since(stopped) < span {
+        probes += 1;
+        responses += u32::from(is_partitioned(health, PROBE_TIMEOUT).await.is_ok());
+        sleep(POLL_INTERVAL * 3).await;
     }
+    let frozen = world.process(name).filter(|it| it.state == ProcessState::Frozen);
+    let is_stopped = frozen.and_then(|it| kernel_state(it.pid?)) == Some('T');
+    let text = format!("state T for {}, {responses} of {probes} probes succeeded", since(stopped));
+    Ok(Effect::new(name, is_stopped && responses == 0, text))
 }
 
-fn pair_name(a: &str, b: Option<&str>) -> String {
-    format!("{a} = {}", b.unwrap_or("all"))
+async fn cut(world: &World, a: &str, b: Option<&str>, direction: Direction) -> Result<Effect> {
+    let delivered = || world.sum_over_links(a, b, direction, |link| link.bytes);
+    let before = delivered();
+    sleep(Duration::from_millis(600)).await;
+    let flowed = delivered() - before;
+    world.cut(a, b, direction)?;
+    let cut_at = now();
+    // Let the bytes that were in flight at the cut arrive before counting.
+    sleep(Duration::from_millis(100)).await;
+    let at_cut = delivered();
+    sleep_until_elapsed(cut_at, fault_duration(world)).await;
+    let (leaked, span) = (delivered() - at_cut, since(cut_at));
+    let held = world.sum_over_links(a, b, direction, |link| link.held_bytes);
+    let sign = if direction == Direction::AToB { '>' } else { '=' };
+    let target = b.map_or(a.to_owned(), |b| format!("{a} {sign} {b}"));
+    let text =
+        format!("{leaked} bytes in {span} ({flowed} in 600ms before), {held} held at the end");
+    Ok(Effect::new(target, flowed > 0 && leaked == 0, text))
 }
 
-fn holder(status: &Status) -> Option<String> {
-    scope_of(status, &warm_scope())?.holder.as_ref().map(ToString::to_string)
+/// Polls a process whose packets are being dropped, for the duration of a fault. It must report partition mode.
+async fn watch_partition_mode(
+    world: &World,
+    site: &Site,
+    process: String,
+    health: SocketAddr,
+) -> Result<Effect> {
+    let (begun, span) = (now(), Millis(fault_duration(world).0 + ttl_ms(world)));
+    let mut reported_after = None;
+    while since(begun) < span {
+        if is_partitioned(health, PROBE_TIMEOUT).await.unwrap_or(false) {
+            reported_after.get_or_insert(since(begun));
+        }
+        sleep(POLL_INTERVAL * 2).await;
+    }
+    let lost = world.namespaces()?.dropped_packets(site.name)?;
+    let when = reported_after.map_or("never reported".to_owned(), |it| format!("after {it}"));
+    let text = format!("{lost} packets dropped in {}, partition_mode {when}", since(begun));
+    Ok(Effect::new(process, lost > 0 && reported_after.is_some(), text))
 }
 
-async fn health_responds(health: SocketAddr) -> bool {
-    http::get::<PartitionState>(health, "/partition", HEALTH_TIMEOUT).await.is_ok()
+/// Returns the nftables expressions that match TCP traffic to and from the relays of the selected routes.
+fn match_routes(world: &World, is_selected: impl Fn(&&RouteSettings) -> bool) -> [String; 2] {
+    let routes = world.lab.routes.iter().filter(is_selected);
+    let ports: Vec<String> = routes.map(|route| route.listen.port().to_string()).collect();
+    match_ports(format!("{{ {} }}", ports.join(", ")))
+}
+
+fn match_ports(ports: impl Display) -> [String; 2] {
+    [format!("tcp dport {ports}"), format!("tcp sport {ports}")]
+}
+
+/// Returns the duration of a lease.
+fn ttl_ms(world: &World) -> u64 {
+    Timing::of(world.options.profile()).ttl.0
+}
+
+/// Returns a random fault duration: longer than a lease, but well below the failure detection time.
+fn fault_duration(world: &World) -> Millis {
+    Millis(ttl_ms(world) + 1000 + world.random.below(ttl_ms(world)))
+}
+
+fn random_site(world: &World) -> &Site {
+    &world.lab.sites[world.random.below(3) as usize]
+}
+
+/// Picks a random site, and records that its worker is about to become unavailable.
+fn random_outage<'a>(trial: &Trial<'a>) -> &'a Site {
+    let site = random_site(trial.world);
+    trial.begin_outage(site);
+    site
+}
+
+fn random_other_site<'a>(world: &'a World, region: &str) -> Result<&'a Site> {
+    world.lab.other_sites(region).nth(world.random.below(2) as usize).or_fail("too few regions")
+}
+
+fn random_link(world: &World) -> (&'static str, &'static str) {
+    let a = world.random.below(3) as usize;
+    (REGIONS[a], REGIONS[(a + 1 + world.random.below(2) as usize) % 3])
+}
+
+fn random_process(world: &World) -> String {
+    let site = random_site(world);
+    if world.random.below(2) == 0 { site.node_process_name() } else { site.worker_process_name() }
+}
+
+fn random_sign(world: &World) -> i64 {
+    if world.random.below(2) == 0 { 1 } else { -1 }
 }
 
 /// Returns a process's state letter from `/proc/PID/stat`.
 fn kernel_state(pid: i32) -> Option<char> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()
 }

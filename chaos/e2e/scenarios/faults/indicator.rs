@@ -1,11 +1,12 @@
 //! Reads health indicators as an operator would: from commands, the audit log and metrics pages.
 
-use super::trial::Trial;
+use super::Trial;
 use crate::world::fetch_page;
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::wire::ScopeChecks;
+use cryptorun_lab::probe::{OrFail, Result, ensure, fail};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,17 +47,17 @@ pub enum Reading {
     Unknown(String),
 }
 
-/// Returns the indicators that some row of the fault table must cover.
-pub fn required() -> Vec<Indicator> {
-    let objectives = Objective::ALL.map(Indicator::Slo).into_iter();
-    objectives
-        .chain(Check::ALL.map(Indicator::Fails))
-        .chain(ERROR_LABELS.map(Indicator::Errors))
-        .collect()
-}
-
 impl Indicator {
-    pub async fn read(self, trial: &Trial<'_>) -> Result<Reading, String> {
+    /// Returns the indicators that some row of the fault table must cover.
+    pub fn required() -> Vec<Self> {
+        let objectives = Objective::ALL.map(Self::Slo).into_iter();
+        objectives
+            .chain(Check::ALL.map(Self::Fails))
+            .chain(ERROR_LABELS.map(Self::Errors))
+            .collect()
+    }
+
+    pub async fn read(self, trial: &Trial<'_>) -> Result<Reading> {
         match self {
             Self::Slo(objective) => read_slo(trial, objective).await,
             Self::Breach(objective) => read_breach(trial, objective).await,
@@ -70,28 +71,28 @@ impl Indicator {
                 Ok(if now > before { Reading::Red(evidence) } else { Reading::Green(evidence) })
             }
             Self::Command(args) => {
-                let output = trial.world.ana().run_cli(args).await.map_err(|it| it.to_string())?;
+                let output = trial.world.ana().run_cli(args).await?;
                 let text = format!("{}{}", output.stdout, output.stderr);
                 let last = text.lines().last().unwrap_or_default();
                 match output.code {
                     0 => Ok(Reading::Green("exit 0".to_owned())),
                     1 => Ok(Reading::Red(format!("exit 1: {last}"))),
-                    code => Err(format!("exit {code}: {last}")),
+                    code => fail(format!("exit {code}: {last}")),
                 }
             }
         }
     }
 
     /// Returns evidence that the indicator is red, or has been since the row began.
-    pub async fn has_fired(self, trial: &Trial<'_>) -> Result<String, String> {
+    pub async fn has_fired(self, trial: &Trial<'_>) -> Result<String> {
         let evidence = match self.read(trial).await? {
             Reading::Red(evidence) => return Ok(evidence),
             Reading::Green(evidence) | Reading::Unknown(evidence) => evidence,
         };
         // Damage that is repaired immediately shows only in the audit log.
-        let Self::Fails(check) = self else { return Err(evidence) };
+        let Self::Fails(check) = self else { return fail(evidence) };
         let prefix = format!("{check} in {}:", trial.watched.name);
-        trial.find_audit_entry("check_failed", &prefix).await.map_err(|_| evidence)
+        trial.find_audit_entry("check_failed", &prefix).await.or(fail(evidence))
     }
 }
 
@@ -108,7 +109,7 @@ impl fmt::Display for Indicator {
 }
 
 /// Returns the watched worker's error counts by label. Fails if the labels differ from [`ERROR_LABELS`].
-pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>, String> {
+pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>> {
     let page = fetch_page(trial.watched.worker_health, "/metrics").await?;
     let sample = |line: &str| {
         let (label, count) =
@@ -116,20 +117,15 @@ pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>, St
         Some((label.to_owned(), count.parse().ok()?))
     };
     let counts: BTreeMap<String, u64> = page.lines().filter_map(sample).collect();
-    match counts.keys().eq(ERROR_LABELS) {
-        true => Ok(counts),
-        false => {
-            Err(format!("{ERRORS_TOTAL} has the labels {:?}, not {ERROR_LABELS:?}", counts.keys()))
-        }
-    }
+    let mismatch =
+        format!("{ERRORS_TOTAL} has the labels {:?}, not {ERROR_LABELS:?}", counts.keys());
+    ensure(counts.keys().eq(ERROR_LABELS), mismatch).map(|()| counts)
 }
 
-async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading, String> {
-    let output =
-        trial.world.ana().run_cli(&["slo", "-o", "json"]).await.map_err(|it| it.to_string())?;
-    let rows: Vec<Value> = serde_json::from_str(&output.stdout).map_err(|_| output.stderr)?;
+async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading> {
+    let rows: Vec<Value> = trial.world.cli_json(&["slo"]).await?;
     let row =
-        rows.iter().find(|row| row["objective"] == objective.as_str()).ok_or("no such row")?;
+        rows.iter().find(|row| row["objective"] == objective.as_str()).or_fail("no such row")?;
     let (value, unit) =
         if row["now_ppm"].is_null() { (&row["now_ms"], "ms") } else { (&row["now_ppm"], "ppm") };
     let evidence = format!("{} at {value} {unit} in {}", row["level"], row["at"]);
@@ -140,31 +136,29 @@ async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading, St
     })
 }
 
-async fn read_breach(trial: &Trial<'_>, objective: Objective) -> Result<Reading, String> {
+async fn read_breach(trial: &Trial<'_>, objective: Objective) -> Result<Reading> {
     let page = fetch_page(trial.watched.worker_health, "/metrics").await?;
     let series = format!("cryptorun_slo_breach_seconds{{objective=\"{}\",", objective.as_str());
     let sample =
-        page.lines().find(|line| line.starts_with(&series)).ok_or("no such series")?.to_owned();
+        page.lines().find(|line| line.starts_with(&series)).or_fail("no such series")?.to_owned();
     Ok(if sample.ends_with(" 0") { Reading::Green(sample) } else { Reading::Red(sample) })
 }
 
-async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading, String> {
+async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading> {
     let (scope, site) = (&trial.scope, trial.watched);
-    let copies: Vec<ScopeChecks> =
-        trial.world.ana().get_from_worker(&site.worker_api.to_string(), "/v1/data/checks").await?;
+    let copies: Vec<ScopeChecks> = trial.world.get(site, "/v1/data/checks").await?;
     let mut statuses =
         copies.into_iter().filter(|copy| copy.scope == *scope).flat_map(|copy| copy.checks);
     let status = statuses
         .find(|status| status.check == check.as_str())
-        .ok_or("the check has not run yet")?;
+        .or_fail("the check has not run yet")?;
     let (tier, group, region) = (scope.tier.as_str(), scope.group.as_str(), site.name);
     let gauge = format!(
         "cryptorun_check_failing{{tier=\"{tier}\",group=\"{group}\",region=\"{region}\",check=\"{check}\"}} {}",
         u8::from(status.verdict == Verdict::No)
     );
-    if !fetch_page(site.worker_health, "/metrics").await?.lines().any(|line| line == gauge) {
-        return Err(format!("the metrics page lacks {gauge}"));
-    }
+    let page = fetch_page(site.worker_health, "/metrics").await?;
+    ensure(page.lines().any(|line| line == gauge), format!("the metrics page lacks {gauge}"))?;
     Ok(match status.verdict {
         Verdict::Yes => Reading::Green("passes".to_owned()),
         Verdict::No => Reading::Red(status.cause),

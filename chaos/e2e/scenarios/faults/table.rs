@@ -1,226 +1,345 @@
-//! The table of faults, and the indicators that each fault must raise.
+//! The fault table. To add a fault, add a row. Scenarios run their rows in this order.
 
-use super::indicator::Indicator::{self, Breach, Command, Errors, Fails, Slo};
-use super::trial::Trial;
-use super::{cold, network, warm};
-use crate::world::ScenarioError;
+use super::Indicator::{self, Breach, Command, Errors, Fails, Slo};
+use super::Requirement::{Compiler, Namespaces};
+use super::{Alerts, Diagnosed, Fault, Indicators, Trial, cold, effects, warm};
 use cryptorun_core::model::checks::Check;
-use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::scope::Tier::{Cold, Hot, Warm};
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::time::Millis;
-use futures_util::future::LocalBoxFuture;
+use cryptorun_lab::demo::REGIONS;
+use cryptorun_lab::probe::{POLL_INTERVAL, Result, since};
+use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
+use cryptorun_lab::protocol::{Direction, KillSignal, PairFault, VenueChannel, VenueFault};
+use std::iter::once;
+use std::time::Duration;
+use tokio::time::sleep;
 
-pub type Step = for<'a, 'b> fn(&'a mut Trial<'b>) -> LocalBoxFuture<'a, Result<(), ScenarioError>>;
+/// A wall clock offset above the threshold that quarantines a region.
+const QUARANTINED_OFFSET_MS: i64 = 12_000;
+const SYNC_DELAY_MS: u64 = 1500;
+/// How long a flapping link stays cut, and how long it then stays up.
+const FLAP_INTERVAL: Millis = Millis::secs(5);
+/// A round trip above the 200 ms warning threshold that the lab's leases still tolerate.
+const SLOW_RTT_US: u64 = 260_000;
+/// Longer than the warm tier's 90 s warning threshold.
+const LONG_STALL: Millis = Millis::secs(105);
+/// Longer than a worker's timeout for a silent feed.
+const SHORT_STALL: Millis = Millis::secs(40);
+/// Long enough for one poll of the venue's trade list, one scrape, and an alert rule's `for` period.
+const LONG_MS: u64 = 170_000;
+const SHORT_MS: u64 = 70_000;
+const MAINTENANCE_MS: u64 = 100_000;
+const COVERAGE_COMMAND: Indicator = Command(&["data", "coverage"]);
 
-macro_rules! step {
-    ($function:path) => {
-        Some(|trial| Box::pin($function(trial)))
-    };
+pub fn table() -> Vec<Fault> {
+    let sections = [random_targets(), diagnosed(), hot_tier(), cold_tier(), warm_tier(), venues()];
+    sections.into_iter().flatten().collect()
 }
 
-pub struct Row {
-    pub name: &'static str,
-    /// The tier of the global scope that is damaged.
-    pub tier: Tier,
-    /// The region whose indicators are watched.
-    pub watched: Role,
-    pub indicators: &'static [Indicator],
-    pub inject: Option<Step>,
-    pub fires_within: Millis,
-    /// Removes the fault. `None` if the system recovers without help.
-    pub remove: Option<Step>,
-    /// Runs once the indicators have cleared, before the comparison with the venue.
-    pub verify: Option<Step>,
-    pub all_venues: bool,
-    /// Whether `--quick` skips this row.
-    pub is_slow: bool,
+fn random_targets() -> Vec<Fault> {
+    vec![
+        Fault::measured("kill -9 a node", effects::kill_node),
+        Fault::measured("kill -9 the leader", effects::kill_leader),
+        Fault::measured("kill -9 a worker", effects::kill_worker),
+        Fault::measured("kill -9 a region", effects::kill_region),
+        Fault::measured("stop a node", effects::freeze_node),
+        Fault::measured("stop a worker past its lease", effects::freeze_holder),
+        Fault::measured("cut a link", async |it| effects::cut_link(it, Direction::Both).await),
+        Fault::measured("cut a link one way", async |it| {
+            effects::cut_link(it, Direction::AToB).await
+        }),
+        Fault::measured("isolate a region", effects::isolate_region),
+        Fault::measured("flap a link", effects::flap_link),
+        Fault::measured("slow a link", effects::slow_link),
+        Fault::measured("lose packets of a link", effects::lose_packets).requiring(Namespaces),
+        Fault::measured("cut a node from its peers only", effects::cut_node).requiring(Namespaces),
+        Fault::measured("cut a worker from all nodes only", effects::cut_worker)
+            .requiring(Namespaces),
+        Fault::measured("pull a region's cable", effects::unplug_region).requiring(Namespaces),
+        Fault::measured("transfer leadership", effects::transfer_leadership),
+        Fault::measured("switch over", effects::switch_over),
+        Fault::measured("restart all in order", effects::rolling_restart),
+        Fault::measured("lose a region until it is replaced", effects::lose_region),
+        Fault::measured("shift a wall clock", effects::shift_wall_clock).requiring(Compiler),
+        Fault::measured("change a clock's rate", effects::drift_clock).requiring(Compiler),
+        Fault::measured("slow a process's syncs", effects::slow_syncs).requiring(Compiler),
+        Fault::measured("fill a node's disk", effects::fill_node_disk).requiring(Namespaces),
+        Fault::measured("fill a worker's disk", effects::fill_worker_disk).requiring(Namespaces),
+    ]
 }
 
-/// A region's role in the row's scope when the row begins.
-#[derive(Clone, Copy)]
-pub enum Role {
-    Holder,
-    Replica,
+fn diagnosed() -> Vec<Fault> {
+    let silence = Diagnosed::ProviderOutage.duration();
+    vec![
+        Fault::new("nothing", async |_trial| Ok(())).diagnosed_as(Diagnosed::Nothing),
+        Fault::new("link_cut", async |it| it.cut_replica_from(it.third, Direction::Both))
+            .diagnosed_as(Diagnosed::LinkCut),
+        Fault::new("holder_lost", stop_holder).diagnosed_as(Diagnosed::HolderLost),
+        Fault::new("slow_disk", async |it| {
+            it.world.slow_syncs(&it.replica_worker(), SYNC_DELAY_MS)
+        })
+        .requiring(Compiler)
+        .diagnosed_as(Diagnosed::SlowDisk),
+        Fault::new("clock_bad", async |it| {
+            it.world.skew_region_clocks(it.replica, QUARANTINED_OFFSET_MS)
+        })
+        .requiring(Compiler)
+        .diagnosed_as(Diagnosed::ClockBad),
+        Fault::new("provider_degraded_local", async move |it| it.stall_replica(silence).await)
+            .diagnosed_as(Diagnosed::ProviderDegradedLocal),
+        Fault::new("provider_outage", async move |it| it.world.venue.stall(None, silence).await)
+            .diagnosed_as(Diagnosed::ProviderOutage),
+        // The last row of its lab, because its evidence persists for a minute.
+        Fault::periodic("overloaded", starve_node_of_cpu).diagnosed_as(Diagnosed::Overloaded),
+        Fault::new("one_way_link", async |it| it.cut_replica_from(it.holder, Direction::AToB))
+            .diagnosed_as(Diagnosed::OneWayLink),
+        Fault::periodic("flapping", flap_link).diagnosed_as(Diagnosed::Flapping),
+        Fault::new("region_lost", async |it| it.world.freeze(it.replica.name))
+            .diagnosed_as(Diagnosed::RegionLost),
+    ]
 }
 
-const WARM: Row = Row {
-    name: "",
-    tier: Tier::Warm,
-    watched: Role::Replica,
-    indicators: &[],
-    inject: None,
-    fires_within: Millis::secs(60),
-    remove: None,
-    verify: None,
-    all_venues: false,
-    is_slow: false,
-};
-const COLD: Row = Row { tier: Tier::Cold, ..WARM };
-const HOT: Row = Row { tier: Tier::Hot, ..WARM };
+fn hot_tier() -> Vec<Fault> {
+    // All regions lose the same trades, and cannot fetch them until the rate limit ends.
+    let rate_limit = VenueFault::RateLimit { venue: Kraken, ms: 25_000, ban: false };
+    let lost = VenueFault::Drop { channel: VenueChannel::Trade, frames: 15, client: None };
+    vec![
+        Fault::new("slow link", async |it| {
+            it.world.set_round_trip(REGIONS[1], REGIONS[2], SLOW_RTT_US)
+        })
+        .raises(Indicators::of(Hot, &[Slo(Objective::RoundTrip)])),
+        // The nodes' clocks still agree.
+        Fault::new("worker clock ahead", async |it| {
+            it.world.skew_clock(&it.replica_worker(), 0, 2_000)
+        })
+        .requiring(Compiler)
+        .raises(Indicators::of(Hot, &[Slo(Objective::ClockSkew)])),
+        Fault::new("no feed and no other worker", starve_replica_of_trades)
+            .raises(Indicators::of(Hot, &[Slo(Objective::HotLag)])),
+        Fault::at_venue("frames lost while the venue refuses repairs", [rate_limit, lost])
+            .raises(Indicators::of(Hot, &[Slo(Objective::HotGaps), COVERAGE_COMMAND])),
+    ]
+}
 
-pub const ROWS: &[Row] = &[
-    Row {
-        name: "slow link",
-        indicators: &[Slo(Objective::RoundTrip)],
-        inject: step!(network::slow_link),
-        remove: step!(network::restore_link),
-        ..HOT
-    },
-    Row {
-        name: "worker clock ahead",
-        indicators: &[Slo(Objective::ClockSkew)],
-        inject: step!(network::advance_clock),
-        remove: step!(network::restore_clock),
-        ..HOT
-    },
-    Row {
-        name: "no feed and no other worker",
-        indicators: &[Slo(Objective::HotLag)],
-        inject: step!(network::starve),
-        remove: step!(network::start_others),
-        ..HOT
-    },
-    Row {
-        name: "frames lost while the venue refuses repairs",
-        indicators: &[Slo(Objective::HotGaps), Command(&["data", "coverage"])],
-        inject: step!(network::drop_frames),
-        ..HOT
-    },
-    Row {
-        name: "symbol left out of the holder's cold scope",
-        indicators: &[Fails(Check::Coverage), Errors("coverage"), Command(&["data", "coverage"])],
-        inject: step!(cold::omit_symbol),
-        remove: step!(cold::restore_symbol),
-        ..COLD
-    },
-    Row {
-        name: "import while the followers are down",
-        inject: step!(cold::import_without_followers),
-        verify: step!(cold::import_survives_failover),
-        ..COLD
-    },
-    Row {
-        name: "read-only holder",
-        watched: Role::Holder,
-        indicators: &[Fails(Check::Writable), Command(&["replication", "status", "--check"])],
-        inject: step!(cold::block_writes),
-        remove: step!(cold::fail_over_and_unblock),
-        ..COLD
-    },
-    Row {
-        name: "flipped bit in a Parquet file",
-        indicators: &[Fails(Check::Files), Errors("corrupt"), Slo(Objective::Integrity)],
-        inject: step!(cold::flip_bit),
-        ..COLD
-    },
-    Row {
-        name: "flipped bit in a table's log",
-        indicators: &[Fails(Check::Storage)],
-        inject: step!(cold::flip_bit_in_log),
-        ..COLD
-    },
-    Row {
-        name: "flipped bit in the event log",
-        indicators: &[Fails(Check::EventLog)],
-        inject: step!(cold::flip_bit_in_event_log),
+fn cold_tier() -> Vec<Fault> {
+    let of = |red: &[Indicator]| Indicators::of(Cold, red);
+    let unwritable = of(&[Fails(Check::Writable), Command(&["replication", "status", "--check"])]);
+    vec![
+        Fault::new("symbol left out of the holder's cold scope", cold::omit_symbol)
+            .healed_by(cold::restore_symbol)
+            .raises(of(&[Fails(Check::Coverage), Errors("coverage"), COVERAGE_COMMAND])),
+        Fault::new("import while the followers are down", cold::import_without_followers)
+            .raises(of(&[]))
+            .verified_by(cold::import_survives_failover),
+        Fault::new("read-only holder", cold::block_writes)
+            .healed_by(cold::fail_over_and_unblock)
+            .raises(Indicators { at_holder: true, ..unwritable }),
+        Fault::new("flipped bit in a Parquet file", cold::flip_bit).raises(of(&[
+            Fails(Check::Files),
+            Errors("corrupt"),
+            Slo(Objective::Integrity),
+        ])),
+        Fault::new("flipped bit in a table's log", cold::flip_bit_in_log)
+            .raises(of(&[Fails(Check::Storage)])),
         // This lab has no hot scope, so the worker's first scope reports the check.
-        ..WARM
-    },
-    Row {
-        name: "file lost everywhere and marked lost",
-        indicators: &[Fails(Check::Files), Slo(Objective::Integrity), Command(&["cold", "ls"])],
-        inject: step!(cold::delete_everywhere),
-        remove: step!(cold::mark_lost),
-        ..COLD
-    },
-    Row {
-        name: "edited replica, then a switchover to it",
-        indicators: &[Fails(Check::Structure), Errors("corrupt")],
-        inject: step!(warm::edit_and_switch_over),
-        verify: step!(warm::check_restored),
-        ..WARM
-    },
-    Row {
-        name: "truncated row",
-        indicators: &[Fails(Check::Schema), Errors("schema")],
-        inject: step!(warm::truncate),
-        verify: step!(warm::check_restored),
-        ..WARM
-    },
-    Row {
-        name: "plausible wrong row in one copy",
-        indicators: &[Fails(Check::Digest), Errors("digest")],
-        inject: step!(warm::forge_in_replica),
-        verify: step!(warm::check_restored),
-        ..WARM
-    },
-    Row {
-        name: "store rejects records",
-        indicators: &[Fails(Check::Chain), Errors("chain"), Command(&["data", "checks"])],
-        inject: step!(warm::reject_inserts),
-        remove: step!(warm::accept_inserts),
-        ..WARM
-    },
-    Row {
-        name: "readers miss the cache",
-        indicators: &[Slo(Objective::CacheHits)],
-        inject: step!(warm::read_absent_symbol),
-        remove: step!(warm::read_recent),
-        ..WARM
-    },
-    Row { name: "data folder emptied", inject: step!(warm::empty_data_folder), ..WARM },
-    Row {
-        name: "primary restarted with an empty disk",
-        inject: step!(warm::wipe_holder),
-        ..WARM
-    },
-    Row {
-        name: "region and its feeds cut off",
-        indicators: &[
-            Breach(Objective::HotLag),
-            Command(&["slo", "--check"]),
-            Command(&["hot", "gaps"]),
-            Command(&["data", "coverage"]),
-            Breach(Objective::WarmLag),
-            Fails(Check::Staleness),
-            Errors("staleness"),
-        ],
-        inject: step!(network::isolate),
-        fires_within: Millis::secs(150),
-        remove: step!(network::heal_links),
-        ..WARM
-    },
-    Row {
-        name: "warm holder stopped",
-        indicators: &[Slo(Objective::WarmLag)],
-        inject: step!(network::stop_holder),
-        fires_within: Millis::secs(150),
-        remove: step!(network::start_holder),
-        ..WARM
-    },
-    Row {
-        name: "cold holder stopped for ten minutes",
-        indicators: &[Slo(Objective::ColdLag), Fails(Check::Staleness)],
-        inject: step!(network::stop_holder),
-        fires_within: Millis::mins(12),
-        remove: step!(network::start_holder),
-        is_slow: true,
-        ..COLD
-    },
-    Row {
-        name: "same wrong prices in every copy",
-        indicators: &[
-            Fails(Check::Recompute),
-            Fails(Check::Cache),
-            Fails(Check::Anomaly),
-            Errors("recompute"),
-            Errors("cache"),
-            Errors("anomaly"),
-        ],
-        inject: step!(warm::forge_everywhere),
-        remove: step!(warm::undo_everywhere),
-        verify: step!(warm::check_restored),
-        all_venues: true,
-        ..WARM
-    },
-];
+        Fault::new("flipped bit in the event log", cold::flip_bit_in_event_log)
+            .raises(Indicators::of(Warm, &[Fails(Check::EventLog)])),
+        Fault::new("file lost everywhere and marked lost", cold::delete_everywhere)
+            .healed_by(cold::mark_lost)
+            .raises(of(&[
+                Fails(Check::Files),
+                Slo(Objective::Integrity),
+                Command(&["cold", "ls"]),
+            ])),
+    ]
+}
+
+/// Damaged candles, and stopped or isolated workers.
+fn warm_tier() -> Vec<Fault> {
+    let of = |red: &[Indicator]| Indicators::of(Warm, red);
+    let isolated = of(&[
+        Breach(Objective::HotLag),
+        Command(&["slo", "--check"]),
+        Command(&["hot", "gaps"]),
+        COVERAGE_COMMAND,
+        Breach(Objective::WarmLag),
+        Fails(Check::Staleness),
+        Errors("staleness"),
+    ]);
+    let cold_lag = Indicators::of(Cold, &[Slo(Objective::ColdLag), Fails(Check::Staleness)]);
+    let contradicted = [
+        [Check::Recompute, Check::Cache, Check::Anomaly].map(Fails),
+        ["recompute", "cache", "anomaly"].map(Errors),
+    ];
+    vec![
+        Fault::new("edited replica, then a switchover to it", warm::edit_and_switch_over)
+            .raises(of(&[Fails(Check::Structure), Errors("corrupt")]))
+            .verified_by(warm::check_restored),
+        Fault::new("truncated row", warm::truncate)
+            .raises(of(&[Fails(Check::Schema), Errors("schema")]))
+            .verified_by(warm::check_restored),
+        Fault::new("plausible wrong row in one copy", warm::forge_in_replica)
+            .raises(of(&[Fails(Check::Digest), Errors("digest")]))
+            .verified_by(warm::check_restored),
+        Fault::new("store rejects records", warm::reject_inserts)
+            .healed_by(warm::accept_inserts)
+            .raises(of(&[Fails(Check::Chain), Errors("chain"), Command(&["data", "checks"])])),
+        Fault::new("readers miss the cache", warm::read_absent_symbol)
+            .healed_by(warm::read_recent)
+            .raises(of(&[Slo(Objective::CacheHits)])),
+        Fault::new("data folder emptied", warm::empty_data_folder).raises(of(&[])),
+        Fault::new("primary restarted with an empty disk", warm::wipe_holder).raises(of(&[])),
+        Fault::new("region and its feeds cut off", isolate_replica)
+            .raises(Indicators { within: Millis::secs(150), ..isolated }),
+        Fault::new("warm holder stopped", stop_holder)
+            .raises(Indicators { within: Millis::secs(150), ..of(&[Slo(Objective::WarmLag)]) }),
+        Fault::new("cold holder stopped for ten minutes", stop_holder).raises(Indicators {
+            within: Millis::mins(12),
+            is_slow: true,
+            ..cold_lag
+        }),
+        Fault::new("same wrong prices in every copy", warm::forge_everywhere)
+            .healed_by(warm::undo_everywhere)
+            .raises(Indicators { all_venues: true, ..of(&contradicted.concat()) })
+            .verified_by(warm::check_restored),
+    ]
+}
+
+fn venues() -> Vec<Fault> {
+    use PairFault::{BadBook, BadRow, Delist, Refuse, RestartIds, SilentTrades, Suspend, TickSize};
+    let at_all = |symbol, kind, ms| Exchange::ALL.map(|venue| pair(venue, symbol, kind, ms));
+    let skips = [(Coinbase, 1), (Okx, 150), (Kraken, 1_500), (Binance, 1_500)]
+        .map(|(venue, ids)| VenueFault::SkipIds { venue, symbol: "BTC/USD".into(), ids });
+    let then_reconnect = |fault| {
+        once(fault).chain(clients_of(Kraken).map(|client| VenueFault::Disconnect { client }))
+    };
+    let late = VenueFault::LateAcks { venue: Kraken, ms: 20_000, delay_ms: 12_000 };
+    let region = Some("eu-west-1".into());
+    let blocked =
+        VenueFault::Block { venue: Binance, status: 451, ms: LONG_MS, region, rest_only: false };
+    let stall = VenueFault::Stall { ms: LONG_MS, client: Some("us-west-2/kraken".into()) };
+    let degraded = |venue| {
+        Alerts::only("CryptorunTicketDiagnosis provider_degraded_local", LONG_MS)
+            .allowing_stale(venue, None)
+    };
+    let refused = Alerts::only("CryptorunPairSetAside kraken refused", LONG_MS);
+    let stale_eth = Exchange::ALL.map(|venue| (venue, Some("ETH/USD"))).into();
+    vec![
+        Fault::at_venue("silent trades", at_all("C002/USD", SilentTrades, LONG_MS))
+            .alerts(Alerts::none(LONG_MS)),
+        Fault::at_venue("skipped ids", skips).alerts(Alerts::none(LONG_MS)),
+        Fault::at_venue("restarted ids", at_all("C003/USD", RestartIds, 0))
+            .alerts(Alerts::none(LONG_MS)),
+        Fault::at_venue("late acknowledgements", then_reconnect(late))
+            .alerts(Alerts::none(LONG_MS).allowing_stale(Kraken, None)),
+        Fault::at_venue("refused region", [blocked]).alerts(degraded(Binance)),
+        Fault::new("forgotten history", forget_missed_trades)
+            .alerts(Alerts::only("CryptorunTradesLost okx", SHORT_MS)),
+        Fault::at_venue("no trades at OKX", [VenueFault::Quiet { venue: Okx, ms: LONG_MS }])
+            .alerts(Alerts::none(LONG_MS)),
+        Fault::at_venue("tick size", at_all("ETH/USD", TickSize, SHORT_MS / 2))
+            .alerts(Alerts { may_be_stale: stale_eth, ..Alerts::none(SHORT_MS) }),
+        of_pair(
+            "suspended pair",
+            Binance,
+            "ETH/USD",
+            Suspend,
+            "CryptorunPairHalted binance suspended",
+        ),
+        of_pair("delisted pair", Okx, "C002/USD", Delist, "CryptorunPairHalted okx delisted"),
+        of_pair("bad book", Kraken, "BTC/USD", BadBook, "CryptorunPairSetAside kraken book"),
+        Fault::at_venue("refused pair", then_reconnect(pair(Kraken, "ETH/USD", Refuse, LONG_MS)))
+            .alerts(refused.allowing_stale(Kraken, None)),
+        rate_limited("429", false),
+        rate_limited("418", true),
+        maintenance("maintenance at Kraken", Kraken),
+        maintenance("maintenance at Coinbase", Coinbase),
+        Fault::at_venue("silent connection in one region", [stall]).alerts(degraded(Kraken)),
+        Fault::at_venue("unreadable row", [pair(Binance, "BTC/USD", BadRow, 0)])
+            .alerts(Alerts::only("CryptorunTradesLost binance", SHORT_MS)),
+    ]
+}
+
+fn of_pair(
+    name: &'static str,
+    venue: Exchange,
+    symbol: &'static str,
+    kind: PairFault,
+    alert: &'static str,
+) -> Fault {
+    let alerts = Alerts::only(alert, LONG_MS).allowing_stale(venue, Some(symbol));
+    Fault::at_venue(name, [pair(venue, symbol, kind, LONG_MS)]).alerts(alerts)
+}
+
+fn rate_limited(name: &'static str, ban: bool) -> Fault {
+    let limit = VenueFault::RateLimit { venue: Binance, ms: LONG_MS, ban };
+    // Every region loses the same trades, so each region needs the REST API immediately.
+    let lose = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
+    // The gap stays open until the rate limit ends, and its relative size depends on the affected pair.
+    let may_fire = &["CryptorunGaps", "CryptorunGapsCritical", "CryptorunRecoveryOverdue"];
+    let alerts = Alerts { may_fire, ..Alerts::only("CryptorunVenueRateLimit binance", LONG_MS) };
+    Fault::at_venue(name, once(limit).chain(clients_of(Binance).map(lose)))
+        .alerts(alerts.allowing_stale(Binance, None))
+}
+
+fn maintenance(name: &'static str, venue: Exchange) -> Fault {
+    let alerts = Alerts::only("CryptorunPageDiagnosis provider_outage", MAINTENANCE_MS);
+    Fault::at_venue(name, [VenueFault::Maintenance { venue, ms: MAINTENANCE_MS }])
+        .alerts(alerts.allowing_stale(venue, None))
+}
+
+fn pair(venue: Exchange, symbol: &str, kind: PairFault, ms: u64) -> VenueFault {
+    VenueFault::Pair { venue, symbol: symbol.into(), kind, ms }
+}
+
+/// Returns the name of each region's connection to `venue`.
+fn clients_of(venue: Exchange) -> [Option<String>; 3] {
+    REGIONS.map(|region| Some(format!("{region}/{}", venue.name())))
+}
+
+/// Kills the holder's worker. No failover is approved while the fault lasts.
+async fn stop_holder(trial: &mut Trial<'_>) -> Result {
+    trial.stop_worker(trial.holder, KillSignal::Kill).await
+}
+
+/// Freezes the replica's node for two thirds of one cycle.
+async fn starve_node_of_cpu(trial: &mut Trial<'_>) -> Result {
+    trial.world.freeze(&trial.replica.node_process_name())?;
+    sleep(Duration::from_millis(400)).await;
+    trial.world.heal()?;
+    sleep(Duration::from_millis(200)).await;
+    Ok(())
+}
+
+async fn flap_link(trial: &mut Trial<'_>) -> Result {
+    match (since(trial.injected_at).0 / FLAP_INTERVAL.0).is_multiple_of(2) {
+        true => trial.cut_replica_from(trial.third, Direction::Both)?,
+        false => trial.world.heal()?,
+    }
+    sleep(POLL_INTERVAL * 2).await;
+    Ok(())
+}
+
+/// Stalls the replica's feed and stops the other workers. The replica gets no trades, but operators can still reach it.
+async fn starve_replica_of_trades(trial: &mut Trial<'_>) -> Result {
+    for site in trial.world.lab.other_sites(trial.replica.name) {
+        trial.stop_worker(site, KillSignal::Term).await?;
+    }
+    trial.stall_replica(SHORT_STALL).await
+}
+
+async fn isolate_replica(trial: &mut Trial<'_>) -> Result {
+    trial.stall_replica(LONG_STALL).await?;
+    trial.world.cut(trial.replica.name, None, Direction::Both)
+}
+
+/// Withholds trades from OKX's streams and REST API, and then removes them from its history.
+async fn forget_missed_trades(trial: &mut Trial<'_>) -> Result {
+    let (venue, ms) = (&trial.world.venue, 15_000);
+    let block = VenueFault::Block { venue: Okx, status: 503, ms, region: None, rest_only: true };
+    venue.inject_fault(&block).await?;
+    venue.inject_fault(&pair(Okx, "ETH/USD", PairFault::SilentTrades, ms)).await?;
+    sleep(Duration::from_secs(6)).await;
+    venue.inject_fault(&pair(Okx, "ETH/USD", PairFault::ForgetHistory, 0)).await
+}

@@ -1,14 +1,17 @@
 //! Faults of the warm tier, most of them made by editing a running worker's SQLite file.
 
-use super::trial::{HANG_TIMEOUT, Trial};
+use super::{HANG_TIMEOUT, READING_INTERVAL, Trial};
 use crate::candle_check::{MINUTE_MS, minute};
 use crate::reader::Reader;
-use crate::world::ScenarioError;
+use crate::verdict::check;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::CandleRow;
-use cryptorun_lab::demo::layout::Site;
+use cryptorun_lab::demo::Site;
+use cryptorun_lab::probe::{OrFail, Result, ensure, wait_for};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use rusqlite::{Connection, params};
+use std::fs;
+use tokio::time::sleep;
 
 const SYMBOL: &str = "BTC/USD";
 /// Selects Kraken's candle for one minute. Kraken has the lowest venue code.
@@ -26,137 +29,122 @@ pub struct EditedCandle {
 }
 
 /// Multiplies a replica's close by ten without updating the checksum, and switches over to that replica.
-pub async fn edit_and_switch_over(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn edit_and_switch_over(trial: &mut Trial<'_>) -> Result {
     let mut row = choose_candle(trial).await?;
     let checksum = checksum(&row);
     scale_price(&mut row, CLOSE_INDEX, 10);
     write_row(trial, trial.replica, &row, checksum)?;
     trial.promote_replica("switchover").await?;
-    let (original, served) = (
-        &edited_candle(trial)?.as_served,
-        served_candle(trial, trial.replica).await.map_err(ScenarioError::new)?,
-    );
+    let original = &edited_candle(trial)?.as_served;
+    let served = served_candle(trial, trial.replica).await?;
     let is_safe = served.as_ref().is_none_or(|served| served == original);
-    trial.verdicts.check("the new holder does not serve the edit", is_safe, format!("{served:?}"));
+    check("the new holder does not serve the edit", is_safe, format!("{served:?}"));
     Ok(())
 }
 
-pub async fn truncate(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn truncate(trial: &mut Trial<'_>) -> Result {
     let row = choose_candle(trial).await?;
     write_row(trial, trial.replica, &row[..PRICES_OFFSET], checksum(&row))
 }
 
-pub async fn forge_in_replica(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn forge_in_replica(trial: &mut Trial<'_>) -> Result {
     let row = double_prices(choose_candle(trial).await?);
     write_row(trial, trial.replica, &row, checksum(&row))
 }
 
 /// Forges the same candle in every copy, so that only the trades, the cache and the other venues contradict it.
-pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result {
     choose_candle(trial).await?;
     // Venues are compared on their newest closed minute, which must last until the next scheduled validation.
-    trial.wait_for_second(10..20).await;
+    wait_for_second(10..20).await;
     let row = double_prices(choose_candle(trial).await?);
     trial.world.lab.sites.iter().try_for_each(|site| write_row(trial, site, &row, checksum(&row)))
 }
 
-pub async fn undo_everywhere(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn undo_everywhere(trial: &mut Trial<'_>) -> Result {
     let row = &edited_candle(trial)?.stored;
     trial.world.lab.sites.iter().try_for_each(|site| write_row(trial, site, row, checksum(row)))
 }
 
-pub async fn check_restored(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn check_restored(trial: &mut Trial<'_>) -> Result {
     let original = edited_candle(trial)?.as_served.clone();
     for site in &trial.world.lab.sites {
-        let (stored, served) = (
-            read_row(trial, site, &original)?,
-            served_candle(trial, site).await.map_err(ScenarioError::new)?,
-        );
+        let (stored, served) =
+            (read_row(trial, site, &original)?, served_candle(trial, site).await?);
         let is_original =
             served.as_ref() == Some(&original) && stored == edited_candle(trial)?.stored;
         let evidence = format!("{} serves the close {:?}", site.name, served.map(|row| row.close));
-        trial.verdicts.check("the original candle is restored", is_original, evidence);
+        check("the original candle is restored", is_original, evidence);
     }
     Ok(())
 }
 
-pub async fn reject_inserts(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn reject_inserts(trial: &mut Trial<'_>) -> Result {
     let trigger =
         "CREATE TRIGGER fault BEFORE INSERT ON candle BEGIN SELECT RAISE(ABORT, 'injected'); END";
     Ok(open_store(trial, trial.replica)?.execute_batch(trigger)?)
 }
 
-pub async fn accept_inserts(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn accept_inserts(trial: &mut Trial<'_>) -> Result {
     Ok(open_store(trial, trial.replica)?.execute_batch("DROP TRIGGER fault")?)
 }
 
 /// Causes cache misses. A new store fits into the cache, so only a symbol without candles is read from disk every time.
-pub async fn read_absent_symbol(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn read_absent_symbol(trial: &mut Trial<'_>) -> Result {
     let reader = Reader::new(trial.world, trial.replica.name)?;
     for _ in 0..CACHE_MISSES {
-        if reader.rows("XRP/USD", 1).await.is_ok_and(|rows| !rows.is_empty()) {
-            return Err(ScenarioError::new("the lab has candles of XRP/USD"));
-        }
+        let has_candles = reader.rows("XRP/USD", 1).await.is_ok_and(|rows| !rows.is_empty());
+        ensure(!has_candles, "the lab has candles of XRP/USD")?;
     }
     Ok(())
 }
 
-pub async fn read_recent(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn read_recent(trial: &mut Trial<'_>) -> Result {
     let reader = Reader::new(trial.world, trial.replica.name)?;
     for _ in 0..CACHE_MISSES * 15 {
-        reader.rows(SYMBOL, 1).await.map_err(ScenarioError::new)?;
+        reader.rows(SYMBOL, 1).await?;
     }
     Ok(())
 }
 
 /// Deletes a running replica's data, and checks that the worker exits, although its open files still accept writes.
-pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
-    let (world, process) = (trial.world, trial.replica.worker_process_name());
-    let status = || world.lab.supervisor.status().into_iter().find(|it| it.name == process);
-    let starts = status().map(|it| it.starts);
-    world.lab.supervisor.freeze(&process)?;
+pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result {
+    let (world, process) = (trial.world, trial.replica_worker());
+    let starts = world.process(&process).map(|it| it.starts);
     let folder = world.lab.folder.join(&process);
-    let emptied = std::fs::remove_dir_all(&folder).and_then(|()| std::fs::create_dir(&folder));
-    world.lab.supervisor.thaw(&process)?;
-    emptied?;
-    let restarted = async |_: &_| Ok(status().filter(|it| Some(it.starts) > starts));
-    let end = world
-        .wait_for("the worker's exit", HANG_TIMEOUT, restarted)
-        .await?
-        .last_end
-        .unwrap_or_default();
+    trial.while_frozen(trial.replica, || {
+        fs::remove_dir_all(&folder).and_then(|()| fs::create_dir(&folder))
+    })?;
+    let restarted = wait_for("the worker's exit", HANG_TIMEOUT, async || {
+        world.process(&process).filter(|it| Some(it.starts) > starts).or_fail("it still runs")
+    });
+    let end = restarted.await?.last_end.unwrap_or_default();
     let is_explained = world.log_of(&process).contains("is gone; start the worker again");
-    trial.verdicts.check(
-        "the worker exits and logs the cause",
-        is_explained && end != "exit 0",
-        end,
-    );
+    check("the worker exits and logs the cause", is_explained && end != "exit 0", end);
     Ok(())
 }
 
 /// Wipes the holder's disk in the middle of a minute, so that the new disk lacks the first trades of the open candle.
-pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result {
     choose_candle(trial).await?;
     trial.candle = None;
-    trial.wait_for_second(20..35).await;
+    wait_for_second(20..35).await;
     trial.world.lose_disk(&trial.holder.worker_process_name()).await?;
-    trial.start_worker(trial.holder)
+    trial.world.heal()
 }
 
 /// Waits until the previous minute is closed in every region, reads it through each cache, and returns its bytes.
-async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>, ScenarioError> {
-    let closed = trial.world.wait_for("a closed candle", HANG_TIMEOUT, async |world| {
+async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>> {
+    let world = trial.world;
+    let closed = wait_for("a closed candle", HANG_TIMEOUT, async || {
         let (previous, mut found) = (minute(SystemClock.wall()) - 1, None);
         for site in &world.lab.sites {
-            let rows =
-                Reader::new(world, site.name).map_err(|it| it.to_string())?.rows(SYMBOL, 3).await?;
-            let is_wanted =
-                |row: &CandleRow| row.open_time.0 == previous * MINUTE_MS && row.state != "open";
-            found = Some(
-                rows.into_iter().find(is_wanted).ok_or_else(|| format!("none in {}", site.name))?,
-            );
+            let mut rows = Reader::new(world, site.name)?.rows(SYMBOL, 3).await?.into_iter();
+            let row =
+                rows.find(|row| row.open_time.0 == previous * MINUTE_MS && row.state != "open");
+            found = Some(row.or_fail(format!("none in {}", site.name))?);
         }
-        Ok(found.filter(|_| previous > minute(world.ready_at)))
+        found.filter(|_| previous > minute(world.ready_at)).or_fail("only the lab's first minute")
     });
     let as_served = closed.await?;
     let stored = read_row(trial, trial.replica, &as_served)?;
@@ -164,14 +152,20 @@ async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>, ScenarioError> 
     Ok(stored)
 }
 
-fn edited_candle<'a>(trial: &'a Trial<'_>) -> Result<&'a EditedCandle, ScenarioError> {
-    trial.candle.as_ref().ok_or_else(|| ScenarioError::new("no candle was edited"))
+/// Waits until the current second of the minute is within `seconds`.
+async fn wait_for_second(seconds: std::ops::Range<u64>) {
+    while !seconds.contains(&(SystemClock.wall().0 / 1_000 % 60)) {
+        sleep(READING_INTERVAL).await;
+    }
 }
 
-async fn served_candle(trial: &Trial<'_>, site: &Site) -> Result<Option<CandleRow>, String> {
-    let open_time = edited_candle(trial).map_err(|it| it.to_string())?.as_served.open_time;
-    let rows =
-        Reader::new(trial.world, site.name).map_err(|it| it.to_string())?.rows(SYMBOL, 20).await?;
+fn edited_candle<'a>(trial: &'a Trial<'_>) -> Result<&'a EditedCandle> {
+    trial.candle.as_ref().or_fail("no candle was edited")
+}
+
+async fn served_candle(trial: &Trial<'_>, site: &Site) -> Result<Option<CandleRow>> {
+    let open_time = edited_candle(trial)?.as_served.open_time;
+    let rows = Reader::new(trial.world, site.name)?.rows(SYMBOL, 20).await?;
     Ok(rows.into_iter().find(|row| row.open_time == open_time))
 }
 
@@ -184,19 +178,11 @@ fn read_row(trial: &Trial<'_>, site: &Site, candle: &CandleRow) -> rusqlite::Res
     open_store(trial, site)?.query_row(&select, [open_us(candle)], |row| row.get(0))
 }
 
-fn write_row(
-    trial: &Trial<'_>,
-    site: &Site,
-    row: &[u8],
-    checksum: i64,
-) -> Result<(), ScenarioError> {
+fn write_row(trial: &Trial<'_>, site: &Site, row: &[u8], checksum: i64) -> Result {
     let update = format!("UPDATE candle SET row = ?2, sum = ?3 WHERE {ROW_KEY}");
-    match open_store(trial, site)?
-        .execute(&update, params![open_us(&edited_candle(trial)?.as_served), row, checksum])?
-    {
-        1 => Ok(()),
-        count => Err(ScenarioError::new(format!("{count} rows edited in {}", site.name))),
-    }
+    let open_us = open_us(&edited_candle(trial)?.as_served);
+    let count = open_store(trial, site)?.execute(&update, params![open_us, row, checksum])?;
+    ensure(count == 1, format!("{count} rows edited in {}", site.name))
 }
 
 fn open_us(candle: &CandleRow) -> i64 {

@@ -4,19 +4,20 @@
 //! Spans are polled continuously, because a killed worker loses its own. After an expired lease the gap must be at
 //! least the guard interval. After a released lease the next holder may start at once, but must not overlap.
 
-use crate::world::time_shim::TimeShim;
-use crate::verdict::Verdicts;
-use crate::world::{ScenarioError, World, now, warm_eu};
+use crate::verdict::{check, note};
+use crate::world::{WorkerExit, World, warm_eu};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::{Millis, Timing};
 use cryptorun_core::types::token::Token;
-use cryptorun_lab::demo::layout::Site;
+use cryptorun_lab::demo::Site;
 use cryptorun_lab::demo::stages::warm_scope;
+use cryptorun_lab::probe::Result;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -33,50 +34,17 @@ struct LeaseSpan {
 pub struct LeaseObserver {
     /// The reported spans, keyed by region, scope and start time.
     spans: RefCell<BTreeMap<(String, ScopeId, u64), LeaseSpan>>,
-    exits: RefCell<Vec<WorkerExit>>,
-}
-
-/// The exit of a worker's process.
-struct WorkerExit {
-    region: String,
-    at_ns: u64,
-    /// Whether the worker was stopped by SIGTERM. It then released its leases at an unknown time.
-    graceful: bool,
 }
 
 impl LeaseObserver {
-    /// Converts all recorded spans from the workers' skewed clocks to real time.
-    pub fn convert_to_true_time(&self, shim: &TimeShim) {
-        let mut seen = self.spans.borrow_mut();
-        for ((region, _, _), belief) in seen.iter_mut() {
-            let process = format!("worker-{region}");
-            belief.from_boot_ns = shim.true_time(&process, belief.from_boot_ns);
-            belief.until_boot_ns = shim.true_time(&process, belief.until_boot_ns);
-        }
-    }
-
-    /// Records that a region's worker has just been killed or told to stop.
-    pub fn record_exit(&self, region: &str, graceful: bool) {
-        let end = WorkerExit { region: region.to_owned(), at_ns: now().0, graceful };
-        self.exits.borrow_mut().push(end);
-    }
-
-    async fn poll_worker(&self, world: &World, site: &Site) -> Result<(), String> {
-        let worker = site.worker_api.to_string();
-        let reported: Vec<LeaseSpan> = world.ana().get_from_worker(&worker, "/v1/beliefs").await?;
-        let mut seen = self.spans.borrow_mut();
-        for belief in reported {
-            let key = (site.name.to_owned(), belief.scope.clone(), belief.from_boot_ns);
-            seen.insert(key, belief);
-        }
-        Ok(())
-    }
-
     async fn watch_one(&self, world: &World, site: &Site, over: &Cell<bool>) {
         while !over.get() {
             // Ignore errors: the worker may be frozen, isolated or dead, and the next poll retries.
-            let _ = self.poll_worker(world, site).await;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            for span in world.get::<Vec<LeaseSpan>>(site, "/v1/beliefs").await.unwrap_or_default() {
+                let key = (site.name.to_owned(), span.scope.clone(), span.from_boot_ns);
+                self.spans.borrow_mut().insert(key, span);
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -86,14 +54,13 @@ impl LeaseObserver {
     }
 
     /// Returns the start and end of each token's lease, as its holder saw it. The end is `None` if it is unknown.
-    fn epochs(&self, scope: &ScopeId) -> BTreeMap<Token, (u64, Option<u64>)> {
+    fn epochs(&self, scope: &ScopeId, exits: &[WorkerExit]) -> BTreeMap<Token, (u64, Option<u64>)> {
         let mut epochs: BTreeMap<Token, (u64, Option<u64>)> = BTreeMap::new();
         for ((region, _, _), belief) in self.spans.borrow().iter() {
             if belief.scope != *scope {
                 continue;
             }
-            let ends = self.exits.borrow();
-            let ended = ends.iter().find(|end| {
+            let ended = exits.iter().find(|end| {
                 end.region == *region
                     && (belief.from_boot_ns..belief.until_boot_ns).contains(&end.at_ns)
             });
@@ -110,17 +77,13 @@ impl LeaseObserver {
     }
 
     /// Checks the smallest gap between consecutive holders, separately for expired and for released leases.
-    pub async fn check_gaps(
-        &self,
-        world: &World,
-        verdicts: &mut Verdicts,
-    ) -> Result<(), ScenarioError> {
+    pub async fn check_gaps(&self, world: &World) -> Result {
+        for ((region, ..), span) in self.spans.borrow_mut().iter_mut() {
+            span.from_boot_ns = world.true_time(region, span.from_boot_ns);
+            span.until_boot_ns = world.true_time(region, span.until_boot_ns);
+        }
         let reported = self.spans.borrow().len();
-        verdicts.check(
-            "workers report their lease spans",
-            reported > 0,
-            format!("{reported} spans"),
-        );
+        check("workers report their lease spans", reported > 0, format!("{reported} spans"));
         let guard = Timing::of(world.options.profile()).guard;
         let audited = world.audit_entries_after(0).await?;
         let (mut expired, mut released, mut unknown) = (Vec::new(), Vec::new(), 0);
@@ -132,7 +95,7 @@ impl LeaseObserver {
                 .filter(|entry| entry.detail.starts_with("lease ran out"))
                 .filter_map(|entry| entry.detail.rsplit_once("token=").map(|(_, token)| token))
                 .collect();
-            let epochs = self.epochs(&scope);
+            let epochs = self.epochs(&scope, &world.worker_exits.borrow());
             for ((token, (_, until)), (next, (from, _))) in epochs.iter().zip(epochs.iter().skip(1))
             {
                 let Some(until) = until else {
@@ -147,33 +110,16 @@ impl LeaseObserver {
                 }
             }
         }
-        check_smallest_gap(
-            verdicts,
-            "an expired lease is followed by the guard interval",
-            &expired,
-            guard,
-        );
-        check_smallest_gap(
-            verdicts,
-            "a released lease never overlaps the next",
-            &released,
-            Millis::ZERO,
-        );
-        verdicts.note(format!(
-            "{unknown} lease ends are unknown because the worker stopped gracefully"
-        ));
+        check_smallest_gap("an expired lease is followed by the guard interval", &expired, guard);
+        check_smallest_gap("a released lease never overlaps the next", &released, Millis::ZERO);
+        note(format!("{unknown} lease ends are unknown because the worker stopped gracefully"));
         Ok(())
     }
 }
 
-fn check_smallest_gap(
-    verdicts: &mut Verdicts,
-    name: &str,
-    gaps: &[(i128, String)],
-    minimum: Millis,
-) {
+fn check_smallest_gap(name: &str, gaps: &[(i128, String)], minimum: Millis) {
     let Some((smallest, line)) = gaps.iter().min() else {
-        verdicts.note(format!("{name}: no such lease in this run"));
+        note(format!("{name}: no such lease in this run"));
         return;
     };
     let text = format!(
@@ -182,12 +128,13 @@ fn check_smallest_gap(
         smallest / 1_000_000,
         (smallest / 1000 % 1000).abs(),
     );
-    verdicts.check(name, *smallest >= i128::from(minimum.0) * 1_000_000, text);
+    check(name, *smallest >= i128::from(minimum.0) * 1_000_000, text);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verdict::tally;
 
     fn add_span(holders: &LeaseObserver, region: &str, epoch: u64, from: u64, until: u64) {
         let token = Token { incarnation: 0, epoch };
@@ -202,14 +149,9 @@ mod tests {
         add_span(&holders, "a", 1, 10, 100);
         add_span(&holders, "b", 2, 120, 220);
         add_span(&holders, "c", 3, 300, 400);
-        for (region, at_ns, graceful) in [("a", 50, false), ("c", 350, true), ("b", 500, false)] {
-            holders.exits.borrow_mut().push(WorkerExit {
-                region: region.to_owned(),
-                at_ns,
-                graceful,
-            });
-        }
-        let epochs: Vec<_> = holders.epochs(&warm_scope()).into_values().collect();
+        let exits = [("a", 50, false), ("c", 350, true), ("b", 500, false)]
+            .map(|(region, at_ns, graceful)| WorkerExit { region: region.into(), at_ns, graceful });
+        let epochs: Vec<_> = holders.epochs(&warm_scope(), &exits).into_values().collect();
         assert_eq!(epochs, [(10, Some(50)), (120, Some(220)), (300, None)]);
     }
 
@@ -219,9 +161,9 @@ mod tests {
         for (smallest, minimum, failures) in
             [(500_000_000, 500, 0), (499_999_999, 500, 1), (0, 0, 0), (-1, 0, 1)]
         {
-            let mut verdicts = Verdicts::default();
-            check_smallest_gap(&mut verdicts, "a gap", &gap(smallest), Millis(minimum));
-            assert_eq!(verdicts.count().1, failures, "{smallest} ns of {minimum} ms");
+            let before = tally().failed;
+            check_smallest_gap("a gap", &gap(smallest), Millis(minimum));
+            assert_eq!(tally().failed - before, failures, "{smallest} ns of {minimum} ms");
         }
     }
 }

@@ -3,13 +3,14 @@
 //! Prices, quantities, ids and checksums stay as recorded. Kraken v1 and Coinbase Exchange frames are wrapped as Kraken
 //! v2 and Advanced Trade frames. Timestamps become placeholders that the replay fills in.
 
-use crate::world::ScenarioError;
 use cryptorun_core::types::symbol::Symbol;
+use cryptorun_lab::probe::{Failure, Result, ensure, fail};
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
 use cryptorun_lab::protocol::VenueChannel::{self, Book, Trade};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io::Read;
 use std::path::Path;
 
@@ -61,7 +62,7 @@ pub struct Samples<'a>(pub &'a Path);
 
 impl Samples<'_> {
     /// Loads the Kraken recording of ten pairs at depth 1000.
-    pub fn kraken_deep(&self) -> Result<Recording, ScenarioError> {
+    pub fn kraken_deep(&self) -> Result<Recording> {
         let frames = self.received("KRAKEN.ws.50.0.gz")?;
         let mut kraken = KrakenBooks::default();
         frames.iter().try_for_each(|(at, frame)| kraken.add_v1(*at, frame, None))?;
@@ -69,7 +70,7 @@ impl Samples<'_> {
     }
 
     /// Loads the Kraken recordings at depth 10: BTC/USD in both protocol versions, and three pairs with edge cases.
-    pub fn kraken_shallow(&self) -> Result<Recording, ScenarioError> {
+    pub fn kraken_shallow(&self) -> Result<Recording> {
         let mut kraken = KrakenBooks::default();
         let text = self.read("python-kraken-sdk/orderbook-v2.json.gz")?;
         let file: BTreeMap<&str, &RawValue> = serde_json::from_str(&text)?;
@@ -100,7 +101,7 @@ impl Samples<'_> {
         Ok(kraken.finish())
     }
 
-    pub fn binance(&self, name: &str, books: &str) -> Result<Recording, ScenarioError> {
+    pub fn binance(&self, name: &str, books: &str) -> Result<Recording> {
         let (_, listing) = self.responses(&format!("{name}.instruments.trimmed"))?.remove(0);
         let mut recording = Recording::new(Binance, listing.to_string());
         let symbol =
@@ -131,7 +132,7 @@ impl Samples<'_> {
         Ok(recording)
     }
 
-    pub fn coinbase(&self) -> Result<Recording, ScenarioError> {
+    pub fn coinbase(&self) -> Result<Recording> {
         let (_, listing) = self.responses("COINBASE.instruments.trimmed")?.remove(0);
         let mut recording = Recording::new(Coinbase, listing.to_string());
         recording.symbols =
@@ -168,7 +169,7 @@ impl Samples<'_> {
     }
 
     /// Loads an OKX recording. Derivatives are renamed to spot pairs: `UNI-USD-SWAP` becomes `UNISWAP-USD`.
-    pub fn okx(&self, frames: &str, instruments: &str) -> Result<Recording, ScenarioError> {
+    pub fn okx(&self, frames: &str, instruments: &str) -> Result<Recording> {
         let names = |id: &Value| {
             let parts: Vec<&str> = text(id).split('-').chain(["", ""]).collect();
             (format!("{}{}", parts[0], parts[2]), parts[1].to_owned())
@@ -211,7 +212,7 @@ impl Samples<'_> {
     }
 
     /// Returns the received frames of a cryptofeed file, each with its relative position from 0 to 1.
-    fn received(&self, name: &str) -> Result<Vec<(f64, Value)>, ScenarioError> {
+    fn received(&self, name: &str) -> Result<Vec<(f64, Value)>> {
         let frame = |line: &str| {
             let (time, text) = line.split_once(": ")?;
             Some((time.parse::<f64>().ok()?, serde_json::from_str(text).ok()?))
@@ -219,30 +220,26 @@ impl Samples<'_> {
         let text = self.read(&format!("cryptofeed/{name}"))?;
         let frames: Vec<(f64, Value)> = text.lines().filter_map(frame).collect();
         let (Some(&(first, _)), Some(&(last, _))) = (frames.first(), frames.last()) else {
-            return Err(ScenarioError::new(format!("{name} has no frames")));
+            return fail(format!("{name} has no frames"));
         };
         Ok(frames.into_iter().map(|(at, frame)| ((at - first) / (last - first), frame)).collect())
     }
 
     /// Returns the URLs and bodies of a cryptofeed file's REST responses. Fails if there are none.
-    fn responses(&self, name: &str) -> Result<Vec<(String, Value)>, ScenarioError> {
+    fn responses(&self, name: &str) -> Result<Vec<(String, Value)>> {
         let response = |line: &str| {
             let (url, rest) = line.split_once(" -> ")?;
             Some((url.to_owned(), serde_json::from_str(rest.split_once(": ")?.1).ok()?))
         };
         let all: Vec<_> =
             self.read(&format!("cryptofeed/{name}"))?.lines().filter_map(response).collect();
-        if all.is_empty() {
-            Err(ScenarioError::new(format!("{name} has no responses")))
-        } else {
-            Ok(all)
-        }
+        ensure(!all.is_empty(), format!("{name} has no responses")).map(|()| all)
     }
 
-    fn read(&self, name: &str) -> Result<String, ScenarioError> {
+    fn read(&self, name: &str) -> Result<String> {
         let path = self.0.join(name);
-        let failed = |error| ScenarioError::new(format!("cannot read {}: {error}", path.display()));
-        let (mut file, mut text) = (std::fs::File::open(&path).map_err(failed)?, String::new());
+        let failed = |error| Failure::new(format!("cannot read {}: {error}", path.display()));
+        let (mut file, mut text) = (fs::File::open(&path).map_err(failed)?, String::new());
         match name.ends_with(".gz") {
             true => flate2::read::GzDecoder::new(file).read_to_string(&mut text),
             false => file.read_to_string(&mut text),
@@ -260,7 +257,7 @@ struct KrakenBooks {
 }
 
 impl KrakenBooks {
-    fn add_v1(&mut self, at: f64, frame: &Value, name: Option<&str>) -> Result<(), ScenarioError> {
+    fn add_v1(&mut self, at: f64, frame: &Value, name: Option<&str>) -> Result {
         let Some([_, parts @ .., _, pair]) = frame.as_array().map(Vec::as_slice) else {
             return Ok(());
         };

@@ -4,10 +4,10 @@
 //! subscription starts with all earlier frames of its pair.
 
 use super::recording::{Frame, MILLIS_PLACEHOLDER, RFC3339_PLACEHOLDER, Recording, items, text};
-use crate::world::ScenarioError;
 use axum::extract::{Query, State};
 use axum::http::Uri;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_lab::probe::Result;
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
 use cryptorun_lab::protocol::VenueChannel::{self, Book, Trade};
 use cryptorun_lab::venue::rfc3339;
@@ -41,9 +41,7 @@ pub struct Replay {
 
 impl Replay {
     /// Starts the WebSocket and REST servers, which run until the returned set is dropped.
-    pub async fn serve(
-        recordings: Vec<Recording>,
-    ) -> Result<(Arc<Self>, JoinSet<()>), ScenarioError> {
+    pub async fn serve(recordings: Vec<Recording>) -> Result<(Arc<Self>, JoinSet<()>)> {
         let (sockets, requests) =
             (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
         let (websocket, rest, loaded) =
@@ -235,11 +233,8 @@ impl Subscriber<'_> {
             }
             Kraken => {
                 for pair in items(&params["symbol"]) {
-                    self.set_subscription(
-                        params["channel"] == "book",
-                        text(pair),
-                        method == "subscribe",
-                    );
+                    let is_book = params["channel"] == "book";
+                    self.set_subscription(is_book, text(pair), method == "subscribe");
                     let result = json!({ "channel": params["channel"], "symbol": pair });
                     self.out.push(
                         json!({ "method": method, "success": true, "result": result }).to_string(),
@@ -248,21 +243,15 @@ impl Subscriber<'_> {
             }
             Binance => {
                 for (pair, kind) in items(params).filter_map(|it| text(it).split_once('@')) {
-                    self.set_subscription(
-                        kind != "aggTrade",
-                        &pair.to_uppercase(),
-                        method == "SUBSCRIBE",
-                    );
+                    let is_book = kind != "aggTrade";
+                    self.set_subscription(is_book, &pair.to_uppercase(), method == "SUBSCRIBE");
                 }
                 self.out.push(json!({ "result": null, "id": request["id"] }).to_string());
             }
             Coinbase => {
                 for pair in items(&request["product_ids"]) {
-                    self.set_subscription(
-                        request["channel"] == "level2",
-                        text(pair),
-                        request["type"] == "subscribe",
-                    );
+                    let is_book = request["channel"] == "level2";
+                    self.set_subscription(is_book, text(pair), request["type"] == "subscribe");
                 }
                 let of = |channel| {
                     Vec::from_iter(self.next.keys().filter(|it| it.0 == channel).map(|it| &it.1))
@@ -273,11 +262,8 @@ impl Subscriber<'_> {
             }
             Okx => {
                 for arg in items(&request["args"]) {
-                    self.set_subscription(
-                        arg["channel"] == "books",
-                        text(&arg["instId"]),
-                        request["op"] == "subscribe",
-                    );
+                    let (is_book, pair) = (arg["channel"] == "books", text(&arg["instId"]));
+                    self.set_subscription(is_book, pair, request["op"] == "subscribe");
                     self.out.push(json!({ "event": request["op"], "arg": arg }).to_string());
                 }
             }

@@ -1,16 +1,17 @@
 //! Measures how many candles are complete one minute after they close, compared with the venues' own trade lists.
 
-use super::Soak;
-use crate::verdict::Verdicts;
-use crate::world::ScenarioError;
+use crate::candle_check::MINUTE_MS;
+use crate::verdict::check;
+use crate::world::World;
 use cryptorun_archive::responses::{DataCandle, DataCandles};
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_lab::probe::Result;
 use cryptorun_lab::protocol::Exchange;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use futures_util::future::try_join_all;
 use std::ops::Range;
+use tokio::time::sleep;
 
-const MINUTE_MS: u64 = 60_000;
 const COMPLETE_WITHIN: Millis = Millis::secs(60);
 /// The request is sent this long before the deadline, so that the response arrives in time.
 const READ_MARGIN: Millis = Millis::secs(1);
@@ -28,33 +29,28 @@ pub struct Timeliness {
 
 impl Timeliness {
     /// Checks the candles of each minute that starts and reaches its deadline within the next `span`.
-    pub(super) async fn measure(soak: &Soak, span: Millis) -> Result<Self, ScenarioError> {
+    pub(super) async fn measure(world: &World, span: Millis) -> Result<Self> {
         let (begun, mut counted) = (SystemClock.wall(), Self::default());
         for start in (begun.0.next_multiple_of(MINUTE_MS)..).step_by(MINUTE_MS as usize) {
             let due = WallTime(start + MINUTE_MS + COMPLETE_WITHIN.0 - READ_MARGIN.0);
             if due.since(begun) > span {
                 break;
             }
-            tokio::time::sleep(due.since(SystemClock.wall()).to_duration()).await;
-            counted.count_minute(soak, WallTime(start)..WallTime(start + MINUTE_MS)).await?;
+            sleep(due.since(SystemClock.wall()).to_duration()).await;
+            counted.count_minute(world, WallTime(start)..WallTime(start + MINUTE_MS)).await?;
         }
         Ok(counted)
     }
 
-    async fn count_minute(
-        &mut self,
-        soak: &Soak,
-        minute: Range<WallTime>,
-    ) -> Result<(), ScenarioError> {
-        let (world, Range { start, end }) = (&soak.world, &minute);
+    async fn count_minute(&mut self, world: &World, minute: Range<WallTime>) -> Result {
+        let Range { start, end } = &minute;
         let path = format!("/v1/data/candles?interval=1m&since={start}&until={end}");
-        let reads = world.lab.sites.iter().map(async |site| {
-            world.ana().get_from_worker::<DataCandles>(&site.worker_api.to_string(), &path).await
-        });
-        let responses = try_join_all(reads).await.map_err(ScenarioError::new)?;
+        let reads = world.lab.sites.iter().map(|site| world.get::<DataCandles>(site, &path));
+        let responses = try_join_all(reads).await?;
         for venue in Exchange::ALL.map(Exchange::name) {
             for symbol in world.options.symbols() {
-                let trades = soak.venue.listed_trades((venue, symbol), &minute).await?.len() as u64;
+                let trades =
+                    world.venue.listed_trades((venue, symbol), &minute).await?.len() as u64;
                 let is_right = |row: &DataCandle| {
                     (row.venue.as_str(), row.symbol.as_str(), row.trades) == (venue, symbol, trades)
                         && row.complete
@@ -63,10 +59,8 @@ impl Timeliness {
                     self.candles += 1;
                     self.quiet += usize::from(trades <= QUIET_TRADES_MAX);
                     if !response.rows.iter().any(is_right) {
-                        self.late.push(format!(
-                            "{venue} {symbol} {start} in {}",
-                            response.origin.region
-                        ));
+                        let region = &response.origin.region;
+                        self.late.push(format!("{venue} {symbol} {start} in {region}"));
                     }
                 }
             }
@@ -74,7 +68,7 @@ impl Timeliness {
         Ok(())
     }
 
-    pub fn check(&self, verdicts: &mut Verdicts) {
+    pub fn check(&self) {
         let Self { candles, quiet, late } = self;
         let name = format!(
             "{MIN_TIMELY_PERCENT} % of closed candles are complete within {COMPLETE_WITHIN}"
@@ -82,6 +76,6 @@ impl Timeliness {
         let timely = candles - late.len();
         let examples = &late[..late.len().min(6)];
         let evidence = format!("{timely} of {candles}, {quiet} of quiet pairs; late: {examples:?}");
-        verdicts.check(&name, *quiet > 0 && 100 * timely >= MIN_TIMELY_PERCENT * candles, evidence);
+        check(&name, *quiet > 0 && 100 * timely >= MIN_TIMELY_PERCENT * candles, evidence);
     }
 }

@@ -1,16 +1,19 @@
 //! Samples alerts, diagnoses, lease moves and failed checks, and records when each was first seen.
 
 use super::prometheus::Prometheus;
-use crate::verdict::Verdicts;
-use crate::world::{ScenarioError, World, now, since};
+use crate::verdict::{check, check_empty, note};
+use crate::world::World;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Status;
+use cryptorun_lab::demo::stages::diagnostics;
+use cryptorun_lab::probe::{Result, now, since};
 use cryptorun_platform::clock::BootTime;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::time::sleep;
 
 /// Shorter than Prometheus' evaluation interval, and not a divisor of the batch interval.
 const SAMPLE_EVERY: Duration = Duration::from_secs(3);
@@ -32,20 +35,13 @@ pub struct Watch<'a> {
     pub moved: Sightings,
     pub failed_checks: Sightings,
     /// The alerts of the last sample.
-    pub firing: BTreeSet<String>,
+    firing: BTreeSet<String>,
     /// Whether the last sample showed no problem.
-    pub is_clear: bool,
+    is_clear: bool,
 }
 
 impl<'a> Watch<'a> {
-    pub(crate) async fn without_alerts(world: &'a World) -> Result<Self, ScenarioError> {
-        Self::begin(world, None).await
-    }
-
-    pub(super) async fn begin(
-        world: &'a World,
-        prometheus: Option<&'a Prometheus>,
-    ) -> Result<Self, ScenarioError> {
+    pub async fn begin(world: &'a World, prometheus: Option<&'a Prometheus>) -> Result<Self> {
         let scopes = world.status().await?.scopes;
         Ok(Self {
             world,
@@ -77,23 +73,24 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Samples until no problem is left. Returns `false` if that takes longer than `within`.
-    pub async fn wait_until_clear(&mut self, within: Millis) -> bool {
+    /// Checks that no problem is left `within` this time. The fault lasted for the first `fault_duration` of the watch.
+    pub async fn check_clears(&mut self, fault_duration: Millis, within: Millis) {
         let begun = now();
         self.sample().await;
         while !self.is_clear && since(begun) < within {
             self.sample().await;
         }
-        self.is_clear
+        let after = Millis(self.elapsed().0 - fault_duration.0);
+        let evidence = format!("{after} after the fault's end; firing: {:?}", self.firing);
+        check("every alert and diagnosis clears", self.is_clear, evidence);
     }
 
     /// Takes one sample, and waits until the next is due.
     pub async fn sample(&mut self) {
-        let next = tokio::time::sleep(SAMPLE_EVERY);
+        let next = sleep(SAMPLE_EVERY);
         (self.samples, self.is_clear) = (self.samples + 1, true);
         let status = self.check(&["replication", "status"], |out| {
-            let status: Status = serde_json::from_str(out).ok()?;
-            Some(cryptorun_lab::demo::stages::diagnostics(&status))
+            Some(diagnostics(&serde_json::from_str(out).ok()?))
         });
         if let Ok(status) = serde_json::from_str::<Status>(&status.await) {
             self.read_status(&status);
@@ -120,12 +117,8 @@ impl<'a> Watch<'a> {
         let (out, failure) = match self.world.ana().run_cli(&words).await {
             Ok(output) if output.code == 0 => return output.stdout,
             Ok(output) => {
-                let failure = format!(
-                    "exit {}: {}",
-                    output.code,
-                    explain(&output.stdout).unwrap_or(output.stderr)
-                );
-                (output.stdout, failure)
+                let cause = explain(&output.stdout).unwrap_or(output.stderr);
+                (output.stdout, format!("exit {}: {cause}", output.code))
             }
             Err(error) => (String::new(), error.to_string()),
         };
@@ -153,18 +146,16 @@ impl<'a> Watch<'a> {
     }
 
     /// Checks that no alert, diagnosis, epoch change or failed check was seen.
-    pub fn check_no_alarms(&self, verdicts: &mut Verdicts) {
+    pub fn check_no_alarms(&self) {
         let samples = format!("{} samples in {}", self.samples, self.elapsed());
         match self.prometheus {
-            Some(_) => {
-                verdicts.check_empty("no alert", format_sightings(&self.alerts, |_| true), &samples)
-            }
-            None => verdicts.note("alerts are not checked: no Prometheus"),
+            Some(_) => check_empty("no alert", format_sightings(&self.alerts, |_| true), &samples),
+            None => note("alerts are not checked: no Prometheus"),
         }
-        verdicts.check_empty("no diagnosis", format_sightings(&self.diagnoses, |_| true), &samples);
-        verdicts.check_empty("no epoch change", format_sightings(&self.moved, |_| true), &samples);
+        check_empty("no diagnosis", format_sightings(&self.diagnoses, |_| true), &samples);
+        check_empty("no epoch change", format_sightings(&self.moved, |_| true), &samples);
         let failed = format_sightings(&self.failed_checks, |_| true);
-        verdicts.check_empty("status --check and slo --check exit 0", failed, &samples);
+        check_empty("status --check and slo --check exit 0", failed, &samples);
     }
 }
 

@@ -2,9 +2,10 @@
 //!
 //! The mounts belong to the test's own mount namespace, and disappear with it.
 
-use crate::world::ScenarioError;
-use cryptorun_lab::demo::layout::{Lab, Site};
+use cryptorun_lab::demo::{Lab, Site};
+use cryptorun_lab::probe::{Result, ensure};
 use rustix::fs::statvfs;
+use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,6 +20,7 @@ pub struct Disks {
     pub worker: Disk,
 }
 
+#[derive(Clone)]
 pub struct Disk {
     pub site: Site,
     pub process: String,
@@ -26,11 +28,12 @@ pub struct Disk {
 }
 
 impl Disks {
-    /// Mounts the disks. Call this before the lab starts.
-    pub fn mount(lab: &Lab, node: &Site, worker: &Site) -> Result<Self, ScenarioError> {
-        let mount = |site: &Site, process: String| -> Result<Disk, ScenarioError> {
+    /// Mounts the disks of the node in site `first` and of the worker in the next site. Call this before the lab starts.
+    pub fn mount(lab: &Lab, first: usize) -> Result<Self> {
+        let (node, worker) = (&lab.sites[first], &lab.sites[(first + 1) % lab.sites.len()]);
+        let mount = |site: &Site, process: String| -> Result<Disk> {
             let mount_point = lab.folder.join(&process);
-            std::fs::create_dir_all(&mount_point)?;
+            fs::create_dir_all(&mount_point)?;
             run_command("mount", &["-t", "tmpfs", "-o", SIZE, "none"], &mount_point)?;
             Ok(Disk { site: site.clone(), process, mount_point })
         };
@@ -41,7 +44,7 @@ impl Disks {
     }
 
     /// Unmounts lazily, so that the lab's folder can be deleted while processes still have files open.
-    pub fn unmount(&self) -> Result<(), ScenarioError> {
+    pub fn unmount(&self) -> Result {
         run_command("umount", &["-l"], &self.node.mount_point)?;
         run_command("umount", &["-l"], &self.worker.mount_point)
     }
@@ -49,8 +52,8 @@ impl Disks {
 
 impl Disk {
     /// Writes a filler file until the disk is full.
-    pub fn fill(&self) -> Result<(), ScenarioError> {
-        let mut filler = std::fs::File::create(self.mount_point.join(FILLER_FILE))?;
+    pub fn fill(&self) -> Result {
+        let mut filler = fs::File::create(self.mount_point.join(FILLER_FILE))?;
         let chunk = vec![0; CHUNK_BYTES];
         let mut chunk = &chunk[..];
         while !chunk.is_empty() {
@@ -65,21 +68,18 @@ impl Disk {
         Ok(())
     }
 
-    pub fn clear(&self) -> Result<(), ScenarioError> {
-        Ok(std::fs::remove_file(self.mount_point.join(FILLER_FILE))?)
+    pub fn clear(&self) -> Result {
+        Ok(fs::remove_file(self.mount_point.join(FILLER_FILE))?)
     }
 
-    pub fn free_bytes(&self) -> Result<u64, ScenarioError> {
+    pub fn free_bytes(&self) -> Result<u64> {
         let disk = statvfs(&self.mount_point)?;
         Ok(disk.f_bavail * disk.f_frsize)
     }
 }
 
-fn run_command(program: &str, args: &[&str], at: &Path) -> Result<(), ScenarioError> {
+fn run_command(program: &str, args: &[&str], at: &Path) -> Result {
     let output = Command::new(program).args(args).arg(at).output()?;
-    if output.status.success() {
-        return Ok(());
-    }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(ScenarioError::new(format!("{program} {}: {}", at.display(), stderr.trim())))
+    ensure(output.status.success(), format!("{program} {}: {}", at.display(), stderr.trim()))
 }

@@ -1,7 +1,7 @@
 //! The record of injected outages: which region's worker was dead, frozen or unreachable, and when.
 
-use crate::world::{now, since};
 use cryptorun_core::types::time::Millis;
+use cryptorun_lab::probe::{now, since};
 use cryptorun_platform::clock::BootTime;
 use std::cell::RefCell;
 

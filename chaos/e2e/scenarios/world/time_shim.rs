@@ -4,11 +4,12 @@
 //! Like a real clock, a clock keeps the time that it gained or lost after its rate is corrected. The timestamps of such
 //! a process must be converted to real time before they are compared.
 
-use crate::world::{ScenarioError, now};
-use cryptorun_lab::demo::layout::Lab;
+use crate::verdict::skip;
+use cryptorun_lab::demo::Lab;
+use cryptorun_lab::probe::{Failure, Result, ensure, fail, now};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -62,39 +63,26 @@ impl TimeShim {
     pub fn build_or_skip() -> Option<Rc<Self>> {
         let folder =
             std::env::temp_dir().join(format!("cryptorun-time-shim-{}", std::process::id()));
-        match Self::build(&folder) {
-            Ok(shim) => Some(Rc::new(shim)),
-            Err(error) => {
-                crate::verdict::skip(format!("faults that need a C compiler: {error}"));
-                None
-            }
-        }
+        let report = |failure: &Failure| skip(format!("faults that need a C compiler: {failure}"));
+        Self::build(&folder).inspect_err(report).ok().map(Rc::new)
     }
 
     /// Compiles the library in `folder`. Fails if there is no working C compiler.
-    fn build(folder: &Path) -> Result<Self, String> {
-        let to_message = |error: std::io::Error| error.to_string();
-        std::fs::create_dir_all(folder).map_err(to_message)?;
+    fn build(folder: &Path) -> Result<Self> {
+        fs::create_dir_all(folder)?;
         let (source, library) = (folder.join("time_shim.c"), folder.join("time_shim.so"));
-        std::fs::write(&source, SOURCE).map_err(to_message)?;
+        fs::write(&source, SOURCE)?;
         let args = ["-O2", "-shared", "-fPIC", "-o"];
         let built = Command::new("cc").args(args).arg(&library).arg(&source).arg("-ldl").output();
-        let built = built.map_err(|error| format!("no C compiler: {error}"))?;
-        if !built.status.success() {
-            return Err(String::from_utf8_lossy(&built.stderr).into_owned());
-        }
-        let library = library.canonicalize().map_err(to_message)?;
-        let folder = folder.canonicalize().map_err(to_message)?;
+        let built = built.or_else(|error| fail(format!("no C compiler: {error}")))?;
+        ensure(built.status.success(), String::from_utf8_lossy(&built.stderr))?;
+        let library = library.canonicalize()?;
+        let folder = folder.canonicalize()?;
         Ok(Self { library, folder, settings: RefCell::default() })
     }
 
-    /// Deletes the library and the pages. Call this after the last process has exited.
-    pub fn remove(&self) {
-        let _ = std::fs::remove_dir_all(&self.folder);
-    }
-
     /// Configures every node and worker to preload the library. Call this before the lab starts.
-    pub fn preload_into(&self, lab: &mut Lab) -> Result<(), ScenarioError> {
+    pub fn preload_into(&self, lab: &mut Lab) -> Result {
         for site in lab.sites.clone() {
             for name in [site.node_process_name(), site.worker_process_name()] {
                 let page = self.page(&name);
@@ -111,12 +99,12 @@ impl TimeShim {
         self.folder.join(format!("{process}.page"))
     }
 
-    fn open(&self, process: &str) -> Result<File, ScenarioError> {
+    fn open(&self, process: &str) -> Result<File> {
         Ok(OpenOptions::new().read(true).write(true).open(self.page(process))?)
     }
 
     /// Makes a process's clocks run fast by `ppm`, and sets its wall clock ahead by `wall_ms`.
-    pub fn set_clock(&self, process: &str, ppm: i64, wall_ms: i64) -> Result<(), ScenarioError> {
+    pub fn set_clock(&self, process: &str, ppm: i64, wall_ms: i64) -> Result {
         let mut all = self.settings.borrow_mut();
         let settings = all.entry(process.to_owned()).or_default();
         let anchor_ns = i64::try_from(now().0).unwrap_or(i64::MAX);
@@ -143,31 +131,38 @@ impl TimeShim {
     }
 
     /// Delays every sync of a process by `by_ms`.
-    pub fn slow_syncs(&self, process: &str, by_ms: u64) -> Result<(), ScenarioError> {
+    pub fn slow_syncs(&self, process: &str, by_ms: u64) -> Result {
         Ok(self.open(process)?.write_all_at(&(by_ms * 1000).to_ne_bytes(), SYNC_DELAY_OFFSET)?)
     }
 
-    pub fn delayed_syncs(&self, process: &str) -> Result<u64, ScenarioError> {
+    pub fn delayed_syncs(&self, process: &str) -> Result<u64> {
         self.counter(process, SYNC_COUNT_OFFSET)
     }
 
     /// Returns how often a process has read a clock through the shim.
-    pub fn clock_reads(&self, process: &str) -> Result<u64, ScenarioError> {
+    pub fn clock_reads(&self, process: &str) -> Result<u64> {
         self.counter(process, READ_COUNT_OFFSET)
     }
 
-    fn counter(&self, process: &str, at: u64) -> Result<u64, ScenarioError> {
+    fn counter(&self, process: &str, at: u64) -> Result<u64> {
         let mut bytes = [0; 8];
         self.open(process)?.read_exact_at(&mut bytes, at)?;
         Ok(u64::from_ne_bytes(bytes))
     }
 
+    /// Converts a reading of a process's clock to real time.
     pub fn true_time(&self, process: &str, shown_ns: u64) -> u64 {
         let all = self.settings.borrow();
         let Some(settings) = all.get(process) else { return shown_ns };
         let shown = i64::try_from(shown_ns).unwrap_or(i64::MAX);
         let then = settings.iter().rev().find(|s| shown >= s.anchor_ns + s.shift_ns);
         then.map_or(shown_ns, |s| u64::try_from(s.true_time(shown)).unwrap_or(shown_ns))
+    }
+}
+
+impl Drop for TimeShim {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.folder);
     }
 }
 

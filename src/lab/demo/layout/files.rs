@@ -33,20 +33,16 @@ impl Lab {
         options: &DemoOptions,
         venue: VenuePorts,
     ) -> Result<(), DemoError> {
-        self.write("cluster.yaml", &self.cluster_yaml(options))?;
+        self.write("cluster", &self.cluster_yaml(options))?;
         for site in &self.sites {
-            self.write(
-                &format!("{}.yaml", site.node_process_name()),
-                &self.node_yaml(site, options),
-            )?;
-            let text = self.worker_yaml(site, options, venue);
-            self.write(&format!("{}.yaml", site.worker_process_name()), &text)?;
+            self.write(&site.node_process_name(), &self.node_yaml(site, options))?;
+            self.write(&site.worker_process_name(), &self.worker_yaml(site, options, venue))?;
         }
         Ok(())
     }
 
     fn write(&self, name: &str, text: &str) -> Result<(), DemoError> {
-        let path = self.folder.join(name);
+        let path = self.config_file(name);
         std::fs::write(&path, text)
             .map_err(|e| DemoError::cannot_start(format!("cannot write {}", path.display()), e))
     }
@@ -98,9 +94,7 @@ impl Lab {
     fn node_yaml(&self, site: &Site, options: &DemoOptions) -> String {
         let profile = options.profile_name();
         let peers: String = self
-            .sites
-            .iter()
-            .filter(|peer| peer.name != site.name)
+            .other_sites(site.name)
             .map(|peer| {
                 format!(
                     "  - {{ node: {}, region: {}, raft: \"{}\", api: \"{}\", relay: true }}\n",
@@ -133,9 +127,7 @@ impl Lab {
         let control: String =
             self.endpoints_from(site).iter().map(|it| format!("  - \"{it}\"\n")).collect();
         let peers: String = self
-            .sites
-            .iter()
-            .filter(|peer| peer.name != site.name)
+            .other_sites(site.name)
             .map(|peer| {
                 format!(
                     "  {}: {{ api: \"{}\", data: \"{}\" }}\n",

@@ -21,10 +21,14 @@ impl RegionLinks {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("'{0}' is not three round trips in ms like 70/130/140")]
+pub struct ParseRegionLinksError(String);
+
 impl std::str::FromStr for RegionLinks {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is not three round trips in ms like 70/130/140");
+    type Err = ParseRegionLinksError;
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let wrong = || ParseRegionLinksError(text.to_owned());
         let parts: Vec<u64> =
             text.split('/').map(|ms| ms.parse().map_err(|_| wrong())).collect::<Result<_, _>>()?;
         let [a, b, c] = parts[..] else { return Err(wrong()) };

@@ -1,0 +1,119 @@
+//! The signals that a row of the fault table can expect: a diagnosis, indicators and alerts.
+
+use super::{Indicator, Trial};
+use cryptorun_core::machine::diagnose::Class;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
+use cryptorun_lab::demo::Site;
+use cryptorun_lab::protocol::Exchange;
+
+/// The expected diagnosis class. It must name [`Trial::replica`], or that region's link to [`Trial::third`], unless the
+/// variant says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Diagnosed {
+    Nothing,
+    LinkCut,
+    /// The link from the replica to the holder.
+    OneWayLink,
+    Flapping,
+    RegionLost,
+    /// The holder's worker.
+    HolderLost,
+    Overloaded,
+    SlowDisk,
+    ClockBad,
+    ProviderDegradedLocal,
+    /// A venue, in all regions.
+    ProviderOutage,
+}
+
+impl Diagnosed {
+    /// Returns how long the fault stays injected.
+    pub fn duration(self) -> Millis {
+        match self {
+            // A feed must be silent for 30 s before it is diagnosed.
+            Self::ProviderDegradedLocal | Self::ProviderOutage => Millis::secs(55),
+            Self::Overloaded | Self::Flapping | Self::SlowDisk | Self::ClockBad => Millis::secs(32),
+            _ => Millis::secs(18),
+        }
+    }
+
+    pub fn matches(self, class: Option<&Class>, trial: &Trial) -> bool {
+        let is = |region: &RegionName, site: &Site| region.as_str() == site.name;
+        let (from, to) =
+            (trial.replica, if self == Self::OneWayLink { trial.holder } else { trial.third });
+        match (self, class) {
+            (Self::Nothing, None) | (Self::ProviderOutage, Some(Class::ProviderOutage { .. })) => {
+                true
+            }
+            // Once TCP times out the connection, a one-way cut looks like a cut in both directions.
+            (Self::LinkCut | Self::OneWayLink, Some(Class::LinkCut { a, b, .. }))
+            | (Self::Flapping, Some(Class::Flapping { a, b })) => {
+                (is(a, from) && is(b, to)) || (is(b, from) && is(a, to))
+            }
+            (Self::OneWayLink, Some(Class::OneWayLink { from: a, to: b })) => {
+                is(a, from) && is(b, to)
+            }
+            (Self::HolderLost, Some(Class::HolderLost { region, .. })) => is(region, trial.holder),
+            (Self::RegionLost, Some(Class::RegionLost { region }))
+            | (Self::Overloaded, Some(Class::Overloaded { region }))
+            | (Self::SlowDisk, Some(Class::SlowDisk { region }))
+            | (Self::ClockBad, Some(Class::ClockBad { region }))
+            | (Self::ProviderDegradedLocal, Some(Class::ProviderDegradedLocal { region, .. })) => {
+                is(region, trial.replica)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// The indicators that must fire under a fault, and clear afterwards.
+pub struct Indicators {
+    /// The tier of the global scope that is damaged.
+    pub tier: Tier,
+    /// The indicators, in the order in which they are awaited.
+    pub red: Vec<Indicator>,
+    /// Whether the indicators are read in the holder's region instead of the replica's.
+    pub at_holder: bool,
+    pub within: Millis,
+    /// Whether the lab needs all four venues.
+    pub all_venues: bool,
+    /// Whether `--quick` skips this row.
+    pub is_slow: bool,
+}
+
+impl Indicators {
+    pub fn of(tier: Tier, red: &[Indicator]) -> Self {
+        let (red, within) = (red.to_vec(), Millis::secs(60));
+        Self { tier, red, at_holder: false, within, all_venues: false, is_slow: false }
+    }
+}
+
+/// The alerts that a fault raises during a soak. No other alert may fire.
+#[derive(Default)]
+pub struct Alerts {
+    /// How long the fault lasts.
+    pub duration: Millis,
+    /// The alert that must fire: its name, followed by its class, venue and cause where it has them.
+    pub fires: Option<&'static str>,
+    /// Other alerts that fire legitimately in some runs.
+    pub may_fire: &'static [&'static str],
+    /// The venues and pairs whose quotes may become stale. `None` means all pairs of the venue.
+    pub may_be_stale: Vec<(Exchange, Option<&'static str>)>,
+}
+
+impl Alerts {
+    pub fn none(duration_ms: u64) -> Self {
+        Self { duration: Millis(duration_ms), ..Self::default() }
+    }
+
+    pub fn only(alert: &'static str, duration_ms: u64) -> Self {
+        Self { fires: Some(alert), ..Self::none(duration_ms) }
+    }
+
+    pub fn allowing_stale(mut self, venue: Exchange, symbol: Option<&'static str>) -> Self {
+        self.may_be_stale.push((venue, symbol));
+        self
+    }
+}
