@@ -55,7 +55,7 @@ impl PortBlock {
             match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                 Ok(_free) => {}
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                    return Err(PortError::Taken { port, holder: holder(port) });
+                    return Err(PortError::Taken { port, holder: find_port_owner(port) });
                 }
                 Err(source) => return Err(PortError::Refused { port, source }),
             }
@@ -91,9 +91,9 @@ pub fn reserve_free_block(count: u16) -> Result<(u16, TcpListener), PortError> {
 
 /// Finds the process that uses `port`, by matching the socket inodes in `/proc/net` against each process's file
 /// descriptors.
-fn holder(port: u16) -> PortOwner {
+fn find_port_owner(port: u16) -> PortOwner {
     let inodes: Vec<String> =
-        ["/proc/net/tcp", "/proc/net/tcp6"].iter().flat_map(|table| inodes(table, port)).collect();
+        ["/proc/net/tcp", "/proc/net/tcp6"].iter().flat_map(|table| socket_inodes(table, port)).collect();
     let process = fs::read_dir("/proc").ok().and_then(|entries| {
         entries.flatten().find_map(|entry| {
             let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
@@ -108,7 +108,7 @@ fn holder(port: u16) -> PortOwner {
 }
 
 /// Returns the `/proc/<pid>/fd` link targets of the sockets that are bound to `port`.
-fn inodes(table: &str, port: u16) -> Vec<String> {
+fn socket_inodes(table: &str, port: u16) -> Vec<String> {
     let wanted = format!(":{port:04X}");
     let lines = fs::read_to_string(table).unwrap_or_default();
     let inode = |line: &str| {

@@ -20,11 +20,11 @@ const REGION: &str = "us-east-1";
 
 pub async fn run(arguments: &Arguments) -> Result {
     let rounds = if arguments.quick { 2 } else { 20 };
-    let act = async |world: &World| case_body(world, rounds).await;
+    let act = async |world: &World| run_in_lab(world, rounds).await;
     run_case(&LabConfig::default(), NAME, arguments, act).await
 }
 
-async fn case_body(world: &World, rounds: usize) -> Result {
+async fn run_in_lab(world: &World, rounds: usize) -> Result {
     // Stay down for longer than it takes to declare a region lost and request a failover.
     let downtime = Millis(world.options.detection().0 + 5_000);
     for round in 1..=rounds {

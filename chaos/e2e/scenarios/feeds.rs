@@ -50,11 +50,11 @@ const MAX_BYTES_PER_HOUR: u64 = 5_000_000;
 
 pub async fn run(arguments: &Arguments) -> Result {
     let config = LabConfig { feeds: true, ..LabConfig::default() };
-    run_case(&config, NAME, arguments, async |world| case_body(world, arguments).await).await?;
+    run_case(&config, NAME, arguments, async |world| run_in_lab(world, arguments).await).await?;
     many_pairs::run(arguments).await
 }
 
-async fn case_body(world: &World, arguments: &Arguments) -> Result {
+async fn run_in_lab(world: &World, arguments: &Arguments) -> Result {
     let span = if arguments.quick { Millis::secs(6) } else { Millis::secs(60) };
     let begins = SystemClock.wall();
     check_peer_traffic(world, span).await;

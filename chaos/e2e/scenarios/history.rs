@@ -31,11 +31,11 @@ pub async fn run(arguments: &Arguments) -> Result {
     // The writer is killed so often that the default regrant limit would require an approval.
     let config =
         LabConfig { limits: &[("regrant_max", "1000")], tables: true, ..LabConfig::default() };
-    let act = async |world: &World| case_body(world, rounds).await;
+    let act = async |world: &World| run_in_lab(world, rounds).await;
     run_case(&config, NAME, arguments, act).await
 }
 
-async fn case_body(world: &World, rounds: usize) -> Result {
+async fn run_in_lab(world: &World, rounds: usize) -> Result {
     wait_for_writer(world, REGIONS[0], Token::NONE).await?;
     let book = Runbook::new(world, "import", IMPORT).with("SOURCE", "kraken:SOL/USD");
     let book = book.with("FILE", world.write_trades_csv(IMPORTED_TRADES)?);
@@ -128,9 +128,9 @@ impl DamageCounts {
         let tables = tiers::trades_tables(&world.lab, world.ana()).await?;
         for table in tables.iter().filter(|table| table.region.as_str() == region) {
             let files = tiers::table_files(Path::new(&table.folder))?;
-            for ((file, _), how) in files.iter().take(3 * FILES_PER_DAMAGE_KIND).zip((0..3).cycle())
+            for ((file, _), damage) in files.iter().take(3 * FILES_PER_DAMAGE_KIND).zip((0..3).cycle())
             {
-                match how {
+                match damage {
                     0 => fs::remove_file(file)?,
                     1 => truncate_to_half(file)?,
                     _ => flip_middle_bit(file)?,

@@ -28,11 +28,11 @@ pub async fn run(arguments: &Arguments) -> Result {
         replace_in_config(lab, "cluster", scope, &format!("{scope}    partition_writes: fork\n"))
     };
     let config = LabConfig { setup: Some(&allow_forks), ..LabConfig::default() };
-    let act = async |world: &World| case_body(world, arguments).await;
+    let act = async |world: &World| run_in_lab(world, arguments).await;
     run_case(&config, "isolated-writes", arguments, act).await
 }
 
-async fn case_body(world: &World, arguments: &Arguments) -> Result {
+async fn run_in_lab(world: &World, arguments: &Arguments) -> Result {
     let before = world.baseline().await?;
     let inside = Reader::new(world, ISOLATED_REGION)?;
     let foreign_identity = world.site(OTHER_REGION)?.worker_process_name();
@@ -52,8 +52,8 @@ async fn case_body(world: &World, arguments: &Arguments) -> Result {
         let Candles { authority, position, staleness, watermark, .. } = candles;
         format!("{authority}, {staleness} old, complete to {watermark}, position {}", position.seq)
     };
-    let goes_on = here.watermark > forked.watermark && here.staleness < Millis::secs(3);
-    check("local readers keep getting new trades", goes_on, describe(&here));
+    let is_advancing = here.watermark > forked.watermark && here.staleness < Millis::secs(3);
+    check("local readers keep getting new trades", is_advancing, describe(&here));
     let is_withheld = there.authority == "degraded" && there.watermark < forked.watermark;
     check("readers from other regions get no forked data", is_withheld, describe(&there));
     let same = (here.position, here.token) == (forked.position, before.token(&warm_scope()));

@@ -47,11 +47,11 @@ pub async fn run(arguments: &Arguments) -> Result {
         ..LabConfig::default()
     };
     let duration = if arguments.quick { Millis::secs(10) } else { Millis::secs(30) };
-    let act = async |world: &World| case_body(world, duration).await;
+    let act = async |world: &World| run_in_lab(world, duration).await;
     run_case(&config, "overload", arguments, act).await
 }
 
-async fn case_body(world: &World, duration: Millis) -> Result {
+async fn run_in_lab(world: &World, duration: Millis) -> Result {
     let before = world.baseline().await?;
     let endpoint = world.leader().await?.node_api.to_string();
     let good = UserClient::new(world, "eve", &endpoint)?;

@@ -23,10 +23,10 @@ const STALL_DURATION: Millis = Millis::secs(45);
 
 pub async fn run(arguments: &Arguments) -> Result {
     let config = LabConfig { feeds: true, all_venues: true, ..LabConfig::default() };
-    run_case(&config, NAME, arguments, case_body).await
+    run_case(&config, NAME, arguments, run_in_lab).await
 }
 
-async fn case_body(world: &World) -> Result {
+async fn run_in_lab(world: &World) -> Result {
     let (venue, local_client) = (&world.venue, |of: &str| format!("{READER_REGION}/{of}"));
     let is_from_own_feed = |quote: &HotQuote| !quote.stale && quote_source(quote) == "feed";
     let is_stale = |quote: &HotQuote| quote.stale;

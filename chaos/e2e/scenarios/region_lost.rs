@@ -43,13 +43,13 @@ pub async fn run(arguments: &Arguments) -> Result {
             late => format!("region-lost approved-after-{late}s"),
         };
         let delay = Millis::secs(*seconds);
-        let act = async |world: &World| case_body(world, delay).await;
+        let act = async |world: &World| run_in_lab(world, delay).await;
         run_case(&config, &name, arguments, act).await?;
     }
     Ok(())
 }
 
-async fn case_body(world: &World, delay: Millis) -> Result {
+async fn run_in_lab(world: &World, delay: Millis) -> Result {
     let before = world.baseline().await?;
     let lost_at = now();
     world.keep_down(LOST_REGION, KillSignal::Kill)?;

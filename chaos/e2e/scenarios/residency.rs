@@ -24,10 +24,10 @@ const WAIT_TIMEOUT: Millis = Millis::secs(60);
 
 pub async fn run(arguments: &Arguments) -> Result {
     let config = LabConfig { tables: true, setup: Some(&add_scope), ..LabConfig::default() };
-    run_case(&config, NAME, arguments, case_body).await
+    run_case(&config, NAME, arguments, run_in_lab).await
 }
 
-async fn case_body(world: &World) -> Result {
+async fn run_in_lab(world: &World) -> Result {
     let marked = world.write_trades_csv(ROWS)?;
     let source = format!("kraken:{MARKER}/EUR");
     let import = async || {

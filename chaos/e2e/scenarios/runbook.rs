@@ -127,7 +127,7 @@ fn parse_block_header(words: &str) -> Result<Block> {
     while let Some(word) = words.next() {
         let next = words.next().or_fail(format!("'{word}' needs an argument"))?;
         match (word, next) {
-            ("as", who) => block.user = who.to_owned(),
+            ("as", user) => block.user = user.to_owned(),
             ("on", "each") => match words.next() {
                 Some("node") => block.place = Place::EachNode,
                 Some("process") => block.place = Place::EachProcess,
@@ -175,9 +175,9 @@ fn shells_for<'a>(
             world.lab.sites.iter().map(|site| workstation.clone().on_host(site)).collect()
         }
         Place::EachUser => USERS
-            .map(|person| {
-                let id = spiffe_id(&format!("person/us-east-1/{person}"));
-                workstation.clone().with_identity("", &world.lab.identity_folder(person), id)
+            .map(|user| {
+                let id = spiffe_id(&format!("person/us-east-1/{user}"));
+                workstation.clone().with_identity("", &world.lab.identity_folder(user), id)
             })
             .into(),
         Place::EachProcess => world
@@ -203,8 +203,8 @@ pub fn spiffe_id(rest: &str) -> String {
 }
 
 impl<'a> Shell<'a> {
-    fn new(world: &'a World, who: &str, variables: &BTreeMap<&str, String>) -> Self {
-        let identity = world.lab.identity_folder(who);
+    fn new(world: &'a World, user: &str, variables: &BTreeMap<&str, String>) -> Self {
+        let identity = world.lab.identity_folder(user);
         let file = |name: &str| identity.join(name).display().to_string();
         let endpoints: Vec<String> =
             world.lab.sites.iter().map(|site| site.node_api.to_string()).collect();
@@ -340,10 +340,10 @@ mod tests {
     fn parses_user_place_commands_and_exit_codes() {
         let text = "## Procedure\n\nWords.\n\n```console as ben on us-west-2\n$ a b # exit 6\nR-1 … waits\n…\n$ c\n```\n## Else\n```console\n$ d\n```\n";
         let blocks = parse_section(text, "Procedure").unwrap();
-        let command = |text: &str, exit_code, says: &[&str]| Command {
+        let command = |text: &str, exit_code, output: &[&str]| Command {
             text: text.to_owned(),
             exit_code,
-            expected_output: says.iter().map(|line| (*line).to_owned()).collect(),
+            expected_output: output.iter().map(|line| (*line).to_owned()).collect(),
         };
         let commands = vec![command("a b", 6, &["R-1 … waits", "…"]), command("c", 0, &[])];
         let place = Place::Region("us-west-2".to_owned());

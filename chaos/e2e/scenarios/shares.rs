@@ -37,10 +37,10 @@ pub async fn run(arguments: &Arguments) -> Result {
         setup: Some(&split_scopes),
         ..LabConfig::default()
     };
-    run_case(&config, NAME, arguments, case_body).await
+    run_case(&config, NAME, arguments, run_in_lab).await
 }
 
-async fn case_body(world: &World) -> Result {
+async fn run_in_lab(world: &World) -> Result {
     let first_minute = wait_for_next_minute().await;
 
     let before = world.baseline().await?;

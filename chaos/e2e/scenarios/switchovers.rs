@@ -25,11 +25,11 @@ const WRITES_EVERY: Duration = Duration::from_millis(50);
 
 pub async fn run(arguments: &Arguments) -> Result {
     let rounds = if arguments.quick { 10 } else { 100 };
-    let act = async |world: &World| case_body(world, rounds).await;
+    let act = async |world: &World| run_in_lab(world, rounds).await;
     run_case(&LabConfig::default(), NAME, arguments, act).await
 }
 
-async fn case_body(world: &World, rounds: usize) -> Result {
+async fn run_in_lab(world: &World, rounds: usize) -> Result {
     // Skip the minute in which the feeds started, because it is incomplete.
     let first_minute = wait_for_next_minute().await;
     let moves = run_switchovers(world, rounds);

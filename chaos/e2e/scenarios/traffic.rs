@@ -32,7 +32,7 @@ pub async fn run(arguments: &Arguments) -> Result {
         skip(format!("{NAME}: not installed: {}", missing.join(", ")));
         return Ok(());
     }
-    run_case(&LabConfig::default(), NAME, arguments, case_body).await
+    run_case(&LabConfig::default(), NAME, arguments, run_in_lab).await
 }
 
 fn is_installed(program: &str) -> bool {
@@ -40,7 +40,7 @@ fn is_installed(program: &str) -> bool {
     std::env::split_paths(&path).any(|folder| folder.join(program).exists())
 }
 
-async fn case_body(world: &World) -> Result {
+async fn run_in_lab(world: &World) -> Result {
     let mut external = ExternalServers::start(world).await?;
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../config/traffic");
     let book = Runbook::new(world, NAME, RUNBOOK)
@@ -102,12 +102,12 @@ impl ExternalServers {
         )?;
         fs::write(folder.join("knot.conf"), knot_config(&folder, dns, secret))?;
         fs::write(folder.join("zone"), ZONE)?;
-        let names = spawn_quietly("knotd", &["-c".into(), folder.join("knot.conf")])?;
+        let dns_server = spawn_quietly("knotd", &["-c".into(), folder.join("knot.conf")])?;
         Ok(Self {
             frontend,
             dns,
             haproxy_process: start_haproxy(&folder)?,
-            _dns_server: names,
+            _dns_server: dns_server,
             folder,
         })
     }

@@ -102,8 +102,8 @@ fn write_files(lab: &Lab, options: &DemoOptions, console: Option<String>) -> std
         )
     };
     let endpoints: Vec<String> = lab.sites.iter().map(|site| site.node_api.to_string()).collect();
-    for person in USERS {
-        write(person, person, &endpoints)?;
+    for user in USERS {
+        write(user, user, &endpoints)?;
     }
     write("demo", USERS[0], &endpoints)?;
     for site in lab.sites.iter().filter(|_| options.application) {

@@ -157,7 +157,7 @@ impl Lab {
         let certificates = issue_certificates(&folder, &sites, options.application)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let stop = CancellationToken::new();
-        let (links, carried) =
+        let (links, wan_task) =
             start_wan(options, routes.clone(), clock.clone(), stop.clone()).await?;
         let supervisor = Supervisor::new(SupervisorSettings {
             logs: folder.join("logs"),
@@ -176,7 +176,7 @@ impl Lab {
             namespaces: options.namespaces.clone(),
             plan: Vec::new(),
             stop,
-            wan_task: Mutex::new(Some(carried)),
+            wan_task: Mutex::new(Some(wan_task)),
             folder,
         };
         lab.write_files(options, venue)?;
@@ -247,8 +247,8 @@ impl Lab {
     pub async fn stop(&self) {
         self.supervisor.shutdown().await;
         self.stop.cancel();
-        if let Some(carried) = self.wan_task.lock().await.take() {
-            let _ = carried.await;
+        if let Some(wan_task) = self.wan_task.lock().await.take() {
+            let _ = wan_task.await;
         }
     }
 
@@ -388,12 +388,12 @@ async fn start_wan(
     })
     .await?;
     let links = wan.links();
-    let carried = tokio::spawn(async move {
+    let wan_task = tokio::spawn(async move {
         if let Err(error) = wan.run(stop).await {
             tracing::error!(%error, "the links between regions stopped");
         }
     });
-    Ok((links, carried))
+    Ok((links, wan_task))
 }
 
 /// Returns the certificate folder of each node, worker and user by name, for `demo.json`.

@@ -209,12 +209,12 @@ impl Operator {
         endpoint: &str,
         consistency: Consistency,
     ) -> Result<ClusterStatus, OperatorError> {
-        let word = match consistency {
+        let name = match consistency {
             Consistency::Linearizable => "linearizable",
             Consistency::Lease => "lease",
             Consistency::Stale => "stale",
         };
-        self.get(&self.nodes, endpoint, &format!("/v1/cluster?consistency={word}")).await
+        self.get(&self.nodes, endpoint, &format!("/v1/cluster?consistency={name}")).await
     }
 
     /// Returns the journal of the writes that a worker's sink accepted and rejected.

@@ -84,7 +84,7 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
         let lost_at = SystemClock.wall();
         scenario.region_lost().await?;
         scenario.automatic_failover(lost_at).await?;
-        scenario.old_primary_back().await?;
+        scenario.resume_old_primary().await?;
         let cut = scenario.link_cut().await?;
         let invariants = scenario.proof(cut).await?;
         report_invariants(&mut printer, invariants);
@@ -157,7 +157,7 @@ pub fn holder_of<'a>(status: &'a Status, id: &ScopeId) -> Option<&'a str> {
 
 /// Returns whether every data scope is active with a holder, and all its sinks have data and meet their lag target.
 pub fn is_in_sync(status: &Status) -> bool {
-    let level = !status.scopes.is_empty()
+    let is_caught_up = !status.scopes.is_empty()
         && status.scopes.iter().filter(|it| !it.scope.is_application()).all(|scope| {
             scope.phase == Phase::Active
                 && scope.holder.is_some()
@@ -168,7 +168,7 @@ pub fn is_in_sync(status: &Status) -> bool {
                 })
                 && scope.unsealed.is_empty()
         });
-    level
+    is_caught_up
         && scope_of(status, &warm_scope()).is_some_and(|scope| scope.regions.len() == REGIONS.len())
 }
 
@@ -490,7 +490,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    async fn old_primary_back(&mut self) -> Result<(), DemoError> {
+    async fn resume_old_primary(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "old primary back";
         self.lab.supervisor.thaw("us-west-2")?;
         let feed = ScopeId::new(Tier::Hot, "us-west-2");
@@ -563,12 +563,12 @@ impl Scenario<'_> {
         self.lab.links.apply(&heal)?;
         let healed = now();
         self.wait_until_in_sync(STAGE, Millis::secs(60)).await?;
-        let level = now() - healed;
+        let caught_up_after = now() - healed;
         let still = if before == after { "no lease moved" } else { "A LEASE MOVED" };
         self.printer.stage(
             STAGE,
             vec![format!("{a} ⇹ {b} for {span}: {still} ({diagnosis})")],
-            &[("level_after_heal_ms", json!(level.as_millis())), ("moved", json!(before != after))],
+            &[("level_after_heal_ms", json!(caught_up_after.as_millis())), ("moved", json!(before != after))],
         );
         Ok((before, after))
     }

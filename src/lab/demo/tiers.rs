@@ -87,7 +87,7 @@ impl Scenario<'_> {
         const STAGE: &str = "files lost";
         const REGION: &str = "eu-west-1";
         let lab = self.lab;
-        let level =
+        let agreed =
             self.poll_until(STAGE, "a table in every region", Millis::secs(90), async |ana| {
                 let tables = trades_tables(lab, ana).await?;
                 let there = tables.iter().filter(|table| table.files > 0).count();
@@ -95,7 +95,7 @@ impl Scenario<'_> {
                 let all = lab.sites.len();
                 here.filter(|_| there == all).or_fail(format!("{there} of {all} regions have one"))
             });
-        let table = level.await?;
+        let table = agreed.await?;
         let files =
             table_files(Path::new(&table.folder)).map_err(|error| stage_error(STAGE, error))?;
         for (file, _) in &files {
@@ -201,7 +201,7 @@ pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
             let at = seen.entry(table.table).or_default().entry(table.versions).or_default();
             at.insert(table.region, (table.head, table.missing));
         }
-        let level = seen.iter().map(|(table, versions)| {
+        let agreed = seen.iter().map(|(table, versions)| {
             let (versions, regions) =
                 versions.iter().rev().find(|(_, regions)| regions.len() == lab.sites.len())?;
             let heads: BTreeSet<_> = regions.values().map(|(head, _)| head.short()).collect();
@@ -211,10 +211,10 @@ pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
             let text = format!("{table} version {last}: {heads_shown}, {missing} files missing");
             Some((heads.len() == 1 && missing == 0, text))
         });
-        let level: Option<Vec<(bool, String)>> = level.collect();
-        if let Some(level) = level.filter(|level| !level.is_empty()) {
-            let holds = level.iter().all(|(holds, _)| *holds);
-            let texts: Vec<String> = level.into_iter().map(|(_, text)| text).collect();
+        let agreed: Option<Vec<(bool, String)>> = agreed.collect();
+        if let Some(agreed) = agreed.filter(|agreed| !agreed.is_empty()) {
+            let holds = agreed.iter().all(|(holds, _)| *holds);
+            let texts: Vec<String> = agreed.into_iter().map(|(_, text)| text).collect();
             return Invariant { name, holds, evidence: texts.join(" · ") };
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -37,8 +37,8 @@ pub struct LeaseObserver {
 }
 
 impl LeaseObserver {
-    async fn watch_one(&self, world: &World, site: &Site, over: &Cell<bool>) {
-        while !over.get() {
+    async fn watch_worker(&self, world: &World, site: &Site, finished: &Cell<bool>) {
+        while !finished.get() {
             // Ignore errors: the worker may be frozen, isolated or dead, and the next poll retries.
             for span in world.get::<Vec<LeaseSpan>>(site, "/v1/beliefs").await.unwrap_or_default() {
                 let key = (site.name.to_owned(), span.scope.clone(), span.from_boot_ns);
@@ -49,28 +49,28 @@ impl LeaseObserver {
     }
 
     /// Polls every worker for its lease spans until the run ends.
-    pub async fn watch(&self, world: &World, over: &Cell<bool>) {
-        join_all(world.lab.sites.iter().map(|site| self.watch_one(world, site, over))).await;
+    pub async fn watch(&self, world: &World, finished: &Cell<bool>) {
+        join_all(world.lab.sites.iter().map(|site| self.watch_worker(world, site, finished))).await;
     }
 
     /// Returns the start and end of each token's lease, as its holder saw it. The end is `None` if it is unknown.
     fn epochs(&self, scope: &ScopeId, exits: &[WorkerExit]) -> BTreeMap<Token, (u64, Option<u64>)> {
         let mut epochs: BTreeMap<Token, (u64, Option<u64>)> = BTreeMap::new();
-        for ((region, _, _), belief) in self.spans.borrow().iter() {
-            if belief.scope != *scope {
+        for ((region, _, _), span) in self.spans.borrow().iter() {
+            if span.scope != *scope {
                 continue;
             }
             let ended = exits.iter().find(|end| {
                 end.region == *region
-                    && (belief.from_boot_ns..belief.until_boot_ns).contains(&end.at_ns)
+                    && (span.from_boot_ns..span.until_boot_ns).contains(&end.at_ns)
             });
             let until = match ended {
                 Some(end) if end.graceful => None,
                 Some(end) => Some(end.at_ns),
-                None => Some(belief.until_boot_ns),
+                None => Some(span.until_boot_ns),
             };
-            let epoch = epochs.entry(belief.token).or_insert((belief.from_boot_ns, Some(0)));
-            epoch.0 = epoch.0.min(belief.from_boot_ns);
+            let epoch = epochs.entry(span.token).or_insert((span.from_boot_ns, Some(0)));
+            epoch.0 = epoch.0.min(span.from_boot_ns);
             epoch.1 = epoch.1.zip(until).map(|(one, other)| one.max(other));
         }
         epochs
@@ -89,7 +89,7 @@ impl LeaseObserver {
         let (mut expired, mut released, mut unknown) = (Vec::new(), Vec::new(), 0);
         for scope in [warm_scope(), warm_eu()] {
             let name = scope.to_string();
-            let over: BTreeSet<&str> = audited
+            let expired_tokens: BTreeSet<&str> = audited
                 .iter()
                 .filter(|entry| entry.action == "vacant" && entry.subject == name)
                 .filter(|entry| entry.detail.starts_with("lease ran out"))
@@ -104,7 +104,7 @@ impl LeaseObserver {
                 };
                 let gap = i128::from(*from) - i128::from(*until);
                 let line = format!("{scope} {token} -> {next}");
-                match over.contains(token.to_string().as_str()) {
+                match expired_tokens.contains(token.to_string().as_str()) {
                     true => expired.push((gap, line)),
                     false => released.push((gap, line)),
                 }
@@ -138,9 +138,9 @@ mod tests {
 
     fn add_span(holders: &LeaseObserver, region: &str, epoch: u64, from: u64, until: u64) {
         let token = Token { incarnation: 0, epoch };
-        let belief =
+        let span =
             LeaseSpan { scope: warm_scope(), token, from_boot_ns: from, until_boot_ns: until };
-        holders.spans.borrow_mut().insert((region.to_owned(), warm_scope(), from), belief);
+        holders.spans.borrow_mut().insert((region.to_owned(), warm_scope(), from), span);
     }
 
     #[test]
