@@ -16,13 +16,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LabOutputFormat {
-    /// Text for people.
+    /// Human-readable text.
     #[default]
     Table,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
 }
 
@@ -76,7 +75,6 @@ pub struct LabArgs {
     /// Output format
     #[arg(long, short, value_enum, default_value_t, global = true)]
     pub output: LabOutputFormat,
-    /// The subcommand.
     #[command(subcommand)]
     pub verb: LabVerb,
 }

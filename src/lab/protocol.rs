@@ -218,6 +218,7 @@ pub struct VenueStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VenuePair {
     pub last_trade_id: u64,
+    /// The number of updates of the order book so far.
     pub book_steps: u64,
     /// The source of the order book: `generated` or `recorded`.
     pub book: String,
@@ -228,12 +229,14 @@ pub struct VenueSentCounts {
     pub book: u64,
     pub trade: u64,
     pub heartbeat: u64,
+    /// Responses to clients' requests.
     pub answer: u64,
 }
 
 /// The effects of injected faults, summed over all connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VenueFaultCounts {
+    /// The number of faults injected.
     pub commands: u64,
     pub book_frames_dropped: u64,
     pub trade_frames_dropped: u64,
@@ -352,6 +355,7 @@ pub enum LabRequest {
     },
     Fault {
         venue: String,
+        /// The fault to inject.
         order: VenueFault,
     },
 }

@@ -138,6 +138,7 @@ struct ExplainSamples {
     running_after: Option<Millis>,
     polls: u32,
     polls_with_command: u32,
+    /// The polls that should have named a command but did not.
     gaps: Vec<String>,
 }
 

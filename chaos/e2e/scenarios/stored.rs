@@ -1,4 +1,4 @@
-//! Compares what each region has stored with the venues' own lists.
+//! Compares the trades that each region has stored with the venues' own lists.
 
 use crate::venue::parse_units;
 use crate::verdict::check_empty;

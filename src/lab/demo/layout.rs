@@ -51,6 +51,7 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 #[derive(Clone, Debug)]
 pub struct Site {
     pub name: &'static str,
+    /// The node's id.
     pub node: u64,
     pub node_api: SocketAddr,
     pub node_raft: SocketAddr,
@@ -83,7 +84,9 @@ pub struct Lab {
     pub supervisor: Supervisor,
     pub links: Links,
     pub routes: Vec<RouteSettings>,
+    /// The number of leaf certificates issued.
     pub certificates: usize,
+    /// The address of the API that `cryptorun lab` calls.
     pub control: SocketAddr,
     pub venue_control: Option<SocketAddr>,
     pub namespaces: Option<Namespaces>,

@@ -58,6 +58,7 @@ impl Recording {
     }
 }
 
+/// The folder of recorded frames.
 pub struct Samples<'a>(pub &'a Path);
 
 impl Samples<'_> {

@@ -34,6 +34,7 @@ pub struct Replay {
     pub recordings: Vec<Recording>,
     pub websocket: SocketAddr,
     pub rest: SocketAddr,
+    /// When the servers started. Playback times are relative to it.
     loaded: WallTime,
     /// By client and venue: how often each frame with a checksum was sent.
     sent: Mutex<BTreeMap<(String, Exchange), BTreeMap<usize, u64>>>,
@@ -176,6 +177,7 @@ struct Subscriber<'a> {
     next: BTreeMap<(VenueChannel, String), usize>,
     /// The sequence number of the next Coinbase frame.
     sequence: u64,
+    /// The frames waiting to be sent.
     out: Vec<String>,
 }
 
