@@ -154,9 +154,12 @@ impl<'a> BackupCommand<'a> {
             return Err(Failure::usage_hint("there is no such backup", hint));
         };
         let manifest = self.backups.manifest(name).map_err(io_failure)?;
-        let mut progress = progress_reporter(&mut self.screen);
-        let aside = self.backups.restore(&manifest, replace, self.now, &mut progress);
-        drop(progress);
+        let aside = self.backups.restore(
+            &manifest,
+            replace,
+            self.now,
+            &mut progress_reporter(&mut self.screen),
+        );
         let (aside, state) = (aside.map_err(io_failure)?, self.settings.data.join(CLUSTER_STATE));
         show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
             let mut text = format!("restored {}\n", it.line());

@@ -1,6 +1,6 @@
 //! Tests that bad input gets an error that names the cause, and the exit code from `docs/cli.md`.
 
-use crate::program::{assert_fails, closed_port, cryptorun, run, write_file};
+use crate::program::{assert_fails, closed_port, cryptorun, run};
 
 #[test]
 fn an_unknown_verb_is_a_usage_error() {
@@ -42,10 +42,13 @@ fn missing_settings_file_is_named_in_the_error() {
 }
 
 #[test]
+#[cfg(feature = "lab")]
 fn demo_refuses_to_empty_a_folder_it_did_not_create() {
     let folder = tempfile::tempdir().unwrap();
-    let mine = write_file(folder.path(), "mine.txt", "precious");
-    let output = run(&["demo", "--fast", "--data", &folder.path().display().to_string()]);
+    let mine = crate::program::write_file(folder.path(), "mine.txt", "precious");
+    let (port, _reservation) = cryptorun_lab::ports::reserve_free_block(64).unwrap();
+    let data = folder.path().display().to_string();
+    let output = run(&["demo", "--fast", "--data", &data, "--base-port", &port.to_string()]);
     assert_eq!(output.code, 2, "{}", output.stderr);
     assert!(output.stderr.contains("not empty"), "{}", output.stderr);
     assert_eq!(std::fs::read_to_string(mine).unwrap(), "precious");

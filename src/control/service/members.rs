@@ -179,11 +179,13 @@ impl Service {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(CATCH_UP_TIMEOUT, catching).await.map_err(|_| ApiError::not_ready(format!(
-                "node {node} is a learner and has reached index {} of {target}; repeat the request to \
-                 make it a voter",
-                matched().unwrap_or(0)
-            )))
+        tokio::time::timeout(CATCH_UP_TIMEOUT, catching).await.map_err(|_| {
+            let reached = matched().unwrap_or(0);
+            ApiError::not_ready(format!(
+                "node {node} is a learner and has reached index {reached} of {target}; \
+                 repeat the request to make it a voter"
+            ))
+        })
     }
 
     /// Handles `DELETE /v1/cluster/members/{node}`. Leader only.

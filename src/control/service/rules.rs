@@ -168,7 +168,10 @@ impl Service {
     fn check_removed_regions(&self, edits: &[Edit]) -> ApiResult<()> {
         for member in self.log().members() {
             let (node, region) = (member.node, &member.at.region);
-            let removes = |it: &Edit| matches!(it, Edit::Region { name, becomes: None, .. } if name == region);
+            let removes = |edit: &Edit| match edit {
+                Edit::Region { name, becomes: None, .. } => name == region,
+                _ => false,
+            };
             if edits.iter().any(removes) {
                 let why = format!(
                     "node {node} in {region} is still a member; first run: cryptorun cluster remove --node {node}"

@@ -199,7 +199,8 @@ fn traffic_drivers_are_parsed_and_validated() {
     let asked = ["balancer", "hold"].map(|name| cluster.traffic[&Name::new(name)].may_refuse);
     assert_eq!(asked, [false, true]);
     let ladder = NOTIFY.replace("bearer_file: /etc/token }", "may_refuse: true }");
-    assert_rejected(&(CLUSTER.to_owned() + &ladder), "may_refuse"); // Only traffic drivers may refuse.
+    // Only traffic drivers may refuse.
+    assert_rejected(&(CLUSTER.to_owned() + &ladder), "may_refuse");
     let wrong = TRAFFIC.replace("balancer: {", "pager: { alertmanager: 'http://x/',");
     let text = CLUSTER.to_owned() + NOTIFY + &wrong;
     assert_rejected(&text, "pager is also a driver under notify");
