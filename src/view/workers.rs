@@ -149,8 +149,8 @@ pub async fn query_members<T: DeserializeOwned>(
         rows: Vec::new(),
         unavailable: regions_without_worker(&reached, region, client).await?,
     };
-    let given: Vec<_> = reached.iter().map(|workers| workers.get(path)).collect();
-    for (workers, answer) in reached.iter().zip(join_all(given).await) {
+    let requests: Vec<_> = reached.iter().map(|workers| workers.get(path)).collect();
+    for (workers, answer) in reached.iter().zip(join_all(requests).await) {
         let cause = match answer {
             Ok(rows) => {
                 responses.rows.extend(rows);
@@ -219,14 +219,14 @@ mod tests {
             scopes: scopes.iter().map(|scope| scope.parse().unwrap()).collect(),
             ..one.clone()
         };
-        let given = |all: &[SessionStatus]| -> Vec<u64> {
+        let covering = |all: &[SessionStatus]| -> Vec<u64> {
             covering_sessions(all).into_values().flatten().map(|it| it.renewed.0).collect()
         };
         let (majors, alts) = ("warm/majors", "warm/alts");
         let share = [of(7, &["hot/us-east-1", majors]), of(3, &["hot/us-east-1", alts])];
-        assert_eq!(given(&share), [3, 7]);
-        assert_eq!(given(&[of(3, &[alts]), of(7, &[majors, alts])]), [7], "a worker joins");
-        assert_eq!(given(&[of(7, &[majors]), of(3, &[majors])]), [3]);
-        assert_eq!(given(&[of(7, &[]), of(3, &[])]), [3], "an older node names no scopes");
+        assert_eq!(covering(&share), [3, 7]);
+        assert_eq!(covering(&[of(3, &[alts]), of(7, &[majors, alts])]), [7], "a worker joins");
+        assert_eq!(covering(&[of(7, &[majors]), of(3, &[majors])]), [3]);
+        assert_eq!(covering(&[of(7, &[]), of(3, &[])]), [3], "an older node names no scopes");
     }
 }

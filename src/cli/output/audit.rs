@@ -142,8 +142,8 @@ fn heading(report: &PromotionAudit) -> String {
 fn append_record_details(text: &mut String, status: &PromotionStatus) {
     let p = &status.promotion;
     for record in &p.steps {
-        let format_at = record.started.map(|at| at.wall.to_string()).unwrap_or_default();
-        text.push_str(&format!("  {format_at:<26}{}\n", step(record)));
+        let started = record.started.map(|at| at.wall.to_string()).unwrap_or_default();
+        text.push_str(&format!("  {started:<26}{}\n", step(record)));
     }
     if !p.unsealed.is_empty() {
         field(text, "unsealed", list(&p.unsealed));

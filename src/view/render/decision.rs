@@ -207,9 +207,8 @@ fn format_requests(heading: &str, found: &[SimulatedAsk], before: &[SimulatedAsk
         }
     };
     for ask in found {
-        let verdict_mark =
-            if before.is_empty() || contains_equivalent(before, ask) { ' ' } else { '+' };
-        text.push_str(&format!("  {verdict_mark} {}\n", format_request(ask)));
+        let mark = if before.is_empty() || contains_equivalent(before, ask) { ' ' } else { '+' };
+        text.push_str(&format!("  {mark} {}\n", format_request(ask)));
     }
     text
 }
