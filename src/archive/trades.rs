@@ -66,17 +66,17 @@ pub fn venue_name(name: &str) -> Cow<'static, str> {
     shared.get(name).map_or_else(|| name.to_owned().into(), |name| Cow::Borrowed(*name))
 }
 
-/// The side that took liquidity.
+/// The side that took liquidity. The discriminants are its codes in an import batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taker {
-    Buy,
-    Sell,
+    Buy = 0,
+    Sell = 1,
     /// Occurs only in imported history.
-    Unknown,
+    Unknown = 2,
 }
 
 impl Taker {
-    const ALL: [Self; 3] = [Self::Buy, Self::Sell, Self::Unknown];
+    pub(crate) const ALL: [Self; 3] = [Self::Buy, Self::Sell, Self::Unknown];
 
     pub fn as_str(self) -> &'static str {
         match self {

@@ -96,10 +96,7 @@ impl ScopeContext {
     /// is not held or the chain does not end with the expected barrier.
     pub async fn hand_over(&self, over: &HandOver) -> Option<ReleaseOutcome> {
         let HandOver { promotion, token, end, seal } = *over;
-        let sealed = match seal {
-            Some(above) => self.seal(above).await,
-            None => false,
-        };
+        let sealed = if let Some(above) = seal { self.seal(above).await } else { false };
         let report = async {
             if sealed {
                 self.session.renew_now();
@@ -123,17 +120,12 @@ impl ScopeContext {
         if self.sink.view().sealed.is_some_and(|sealed| sealed.token == token) {
             return false;
         }
-        match self.sink.seal(token).await {
-            Ok(sealed) => {
-                let (scope, end) = (self.sink.scope(), sealed.end.seq);
-                tracing::info!(%scope, %token, end, "sealed");
-                true
-            }
-            Err(error) => {
-                tracing::warn!(scope = %self.sink.scope(), %error, "not sealed");
-                false
-            }
+        let (scope, sealed) = (self.sink.scope(), self.sink.seal(token).await);
+        match &sealed {
+            Ok(sealed) => tracing::info!(%scope, %token, end = sealed.end.seq, "sealed"),
+            Err(error) => tracing::warn!(%scope, %error, "not sealed"),
         }
+        sealed.is_ok()
     }
 }
 
@@ -335,20 +327,17 @@ impl<T: TierWriter> ScopeWorker<T> {
         if self.context.sink.view().end == to {
             return wait_for_change(changed).await;
         }
-        tokio::select! {
-                    fetched = self.follower.fetch_tail(token, to, from) => match fetched {
-                        Ok(()) => {
-                            tracing::info!(scope = %self.context.sink.scope(), %token, end = to.seq, "tail fetched");
-                            self.context.session.renew_now();
-                        }
-                        Err(error) => {
-        let why = error.to_string();
-        tracing::warn!(scope = %self.context.sink.scope(), why, "cannot fetch the missing records");
-                            tokio::time::sleep(RETRY_DELAY).await;
-                        }
-                    },
-                    () = changed => {}
-                }
+        let fetched = tokio::select! {
+            fetched = self.follower.fetch_tail(token, to, from) => fetched,
+            () = changed => return,
+        };
+        let scope = self.context.sink.scope();
+        if let Err(error) = fetched {
+            tracing::warn!(%scope, why = error.to_string(), "cannot fetch the missing records");
+            return tokio::time::sleep(RETRY_DELAY).await;
+        }
+        tracing::info!(%scope, %token, end = to.seq, "tail fetched");
+        self.context.session.renew_now();
     }
 
     /// Replicates until the directive or the lease changes.

@@ -100,11 +100,7 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
             out.extend(trade.at_us.to_le_bytes());
             out.extend(trade.price.to_le_bytes());
             out.extend(trade.quantity.to_le_bytes());
-            out.push(match trade.taker {
-                Taker::Buy => 0,
-                Taker::Sell => 1,
-                Taker::Unknown => 2,
-            });
+            out.push(trade.taker as u8);
         }
     }
     out
@@ -204,12 +200,8 @@ impl<'a> BatchReader<'a> {
         if at_us >= 1 << (63 - SEQUENCE_BITS) || !is_in_range {
             return Err(Malformed("row"));
         }
-        let taker = match self.bytes("taker")? {
-            [0] => Taker::Buy,
-            [1] => Taker::Sell,
-            [2] => Taker::Unknown,
-            _ => return Err(Malformed("taker")),
-        };
+        let [taker] = self.bytes("taker")?;
+        let taker = *Taker::ALL.get(usize::from(taker)).ok_or(Malformed("taker"))?;
         Ok(TableTrade { venue, symbol: symbol.clone(), id, at_us, price, quantity, taker })
     }
 }

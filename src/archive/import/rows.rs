@@ -296,7 +296,7 @@ impl<'a> ImportReader<'a> {
         }
         let of = [venue.to_owned(), symbol.to_owned()];
         let venue = match (&self.venue, venue) {
-            (Some(options), "") => options.clone(),
+            (Some(given), "") => given.clone(),
             (None, "") => {
                 let reason = "nothing says which venue's trades these are";
                 return Err(ImportError::file(reason).hint("specify it: --source kraken:BTC/USD"));
@@ -304,16 +304,16 @@ impl<'a> ImportReader<'a> {
             (None, name) => name.parse::<VenueName>().map_err(|reason| {
                 ImportError::file(reason.0).hint("specify it for all rows: --source binance.com")
             })?,
-            (Some(options), name) => match name.parse::<VenueName>() {
+            (Some(given), name) => match name.parse::<VenueName>() {
                 Ok(other)
-                    if other != *options
-                        && !(instrument::is_derivative_venue(options)
-                            && options.as_str().starts_with(other.as_str())) =>
+                    if other != *given
+                        && !(instrument::is_derivative_venue(given)
+                            && given.as_str().starts_with(other.as_str())) =>
                 {
-                    let reason = format!("its venue is {other}, not {options}");
+                    let reason = format!("its venue is {other}, not {given}");
                     return Err(ImportError::file(reason));
                 }
-                _ => options.clone(),
+                _ => given.clone(),
             },
         };
         let symbol = match (symbol, self.symbol.as_ref()) {

@@ -207,11 +207,8 @@ fn unknown_symbol_is_rejected_and_aliases_are_accepted() {
     let refusal = unknown_symbol(&requested, &others).into_response();
     assert_eq!(refusal.status(), StatusCode::BAD_REQUEST);
     for written in ["btc/usd", "XBT/USD", "BTC-USD"] {
-        assert_eq!(
-            parse_source(Some("Kraken"), written).ok(),
-            parse_source(None, "BTC/USD").ok(),
-            "{written}"
-        );
+        let parsed = parse_source(Some("Kraken"), written).ok();
+        assert_eq!(parsed, parse_source(None, "BTC/USD").ok(), "{written}");
     }
 }
 

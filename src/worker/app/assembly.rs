@@ -11,6 +11,7 @@ use crate::app::run::WorkerError;
 use crate::app::settings::{ScopeSettings, WorkerSettings};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::{TradeHistory, VenueHistories};
+use crate::ingest::model::VenueId;
 use crate::ingest::progress;
 use crate::ingest::session::EVENTS_MAX;
 use crate::ingest::settings::VenueSettings;
@@ -59,6 +60,9 @@ const PEER_FACTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Batches between scheduled validations: five minutes at the default batch interval.
 const VALIDATE_EVERY_BATCHES: u32 = 15;
 
+/// Background jobs, each with its name.
+type Jobs = Vec<(&'static str, Job)>;
+
 /// A worker's external dependencies, other than its [`Platform`].
 pub struct Environment {
     /// The worker id from the certificate.
@@ -80,7 +84,7 @@ pub struct Worker {
     reporter: Arc<ReportSources>,
     scopes: Vec<Job>,
     /// Named background jobs, which are stopped together with the scopes.
-    jobs: Vec<(&'static str, Job)>,
+    jobs: Jobs,
     inputs: Option<(mpsc::Receiver<FeedEvent>, mpsc::UnboundedReceiver<ComparedTrades>)>,
 }
 
@@ -113,15 +117,9 @@ impl Worker {
         let access = Access::new(Arc::clone(&session), region.clone(), residencies.collect());
 
         let (events, received) = mpsc::channel(EVENTS_MAX);
-        let mut feeds = Vec::new();
-        for venue in &settings.venues {
-            let opened = venues.open(venue, &log.resume_points(venue.venue), events.clone());
-            feeds.push((venue, opened.map_err(|error| WorkerError::Venue(error.to_string()))?));
-        }
-        let connected = || feeds.iter().filter(|(venue, _)| venue.connects);
-        let history = connected().map(|(venue, opened)| (venue.venue, Arc::clone(&opened.history)));
-        let history: Arc<dyn TradeHistory> = Arc::new(VenueHistories(history.collect()));
-        let reports = connected().map(|(of, it)| (of.venue.to_string(), it.feed.report.clone()));
+        let feeds = Feeds::open(settings, venues, &log, events)?;
+        let history = feeds.history();
+        let reports = feeds.connected().map(|(id, it)| (id.to_string(), it.feed.report.clone()));
         let reporter = Arc::new(ReportSources {
             clock: Arc::clone(clock),
             spawn: Arc::clone(&platform.spawn),
@@ -150,7 +148,7 @@ impl Worker {
             session: Arc::clone(&session),
             access: Arc::clone(&access),
             scopes: sources.collect(),
-            feeds: feeds.iter().map(|(venue, opened)| (venue.venue, opened.feed.clone())).collect(),
+            feeds: feeds.opened.iter().map(|(of, it)| (of.venue, it.feed.clone())).collect(),
             symbol_map: Arc::clone(&settings.symbol_map),
             history: Arc::clone(&history),
             compare_every: settings.compare_every,
@@ -176,14 +174,7 @@ impl Worker {
                 status: watch::Sender::default(),
                 results: CheckResults::new(id.clone(), region.clone(), metrics.clone()),
             };
-            let tier = match store {
-                TierStore::Feed => hot::scope::assemble(&context),
-                TierStore::Candles(candles) => warm::assemble(&context, candles)?,
-                TierStore::Tables(versions, folder) => {
-                    cold::assemble(&context, versions, folder, &opened)?
-                }
-            };
-            scopes.add(context, tier, settings.scrub_every);
+            scopes.add(context, store, &opened, settings.scrub_every)?;
         }
         scopes.check_event_log(settings, platform, &log, &hot);
         let Scopes { runners, mut jobs, handles, covered } = scopes;
@@ -196,21 +187,10 @@ impl Worker {
             regions: Arc::clone(&regions),
             hot: Arc::clone(&hot),
             history,
-            events: events.clone(),
+            events: feeds.events.clone(),
             scopes: covered,
         });
 
-        for (venue, opened) in feeds {
-            jobs.extend(venue_jobs(venue, opened, &log, &session, &coverage));
-        }
-        for fanout in settings.fanout.clone() {
-            let (log, hot, metrics) =
-                (log.consumer(fanout.to.name())?, Arc::clone(&hot), metrics.clone());
-            jobs.push(job("fanout", |stop| fanout.run(log, hot, metrics, stop)));
-        }
-        let stand_in =
-            StandIn { hot: Arc::clone(&hot), venues, settings: settings.venues.clone(), events };
-        jobs.push(job("stand-in", |stop| stand_in.run(stop)));
         let lag = &settings.replication;
         let shared = WorkerState {
             region: region.clone(),
@@ -228,6 +208,7 @@ impl Worker {
             metrics,
             lag_thresholds: (lag.active_active_lag, lag.active_passive_lag),
         };
+        jobs.extend(feeds.into_jobs(settings, &shared)?);
         crate::app::metrics::export(&shared);
         Ok(Self {
             shared,
@@ -260,20 +241,87 @@ impl Worker {
     }
 }
 
+/// The opened venue connections, and the channel through which their events reach the event log.
+struct Feeds<'a> {
+    venues: Arc<dyn Venues>,
+    opened: Vec<(&'a VenueSettings, OpenedVenue)>,
+    events: mpsc::Sender<FeedEvent>,
+}
+
+impl<'a> Feeds<'a> {
+    fn open(
+        settings: &'a WorkerSettings,
+        venues: Arc<dyn Venues>,
+        log: &EventLog,
+        events: mpsc::Sender<FeedEvent>,
+    ) -> Result<Self, WorkerError> {
+        let mut opened = Vec::new();
+        for venue in &settings.venues {
+            let feed = venues.open(venue, &log.resume_points(venue.venue), events.clone());
+            opened.push((venue, feed.map_err(|error| WorkerError::Venue(error.to_string()))?));
+        }
+        Ok(Self { venues, opened, events })
+    }
+
+    /// Returns the venues that this worker connects to itself.
+    fn connected(&self) -> impl Iterator<Item = (VenueId, &OpenedVenue)> {
+        self.opened.iter().filter(|(of, _)| of.connects).map(|(of, it)| (of.venue, it))
+    }
+
+    fn history(&self) -> Arc<dyn TradeHistory> {
+        Arc::new(VenueHistories(
+            self.connected().map(|(id, it)| (id, it.history.clone())).collect(),
+        ))
+    }
+
+    /// Returns the jobs that run the feeds, publish their trades to brokers, and stand in for other regions' feeds.
+    fn into_jobs(
+        self,
+        settings: &WorkerSettings,
+        worker: &WorkerState,
+    ) -> Result<Jobs, WorkerError> {
+        let Self { venues, opened, events } = self;
+        let WorkerState { log, hot, metrics, .. } = worker;
+        let mut jobs: Jobs =
+            opened.into_iter().flat_map(|(of, it)| venue_jobs(of, it, worker)).collect();
+        for fanout in settings.fanout.clone() {
+            let (log, hot, metrics) =
+                (log.consumer(fanout.to.name())?, hot.clone(), metrics.clone());
+            jobs.push(job("fanout", |stop| fanout.run(log, hot, metrics, stop)));
+        }
+        let stand_in =
+            StandIn { hot: hot.clone(), venues, settings: settings.venues.clone(), events };
+        jobs.push(job("stand-in", |stop| stand_in.run(stop)));
+        Ok(jobs)
+    }
+}
+
 /// The assembled scopes of a worker, and their background jobs.
 #[derive(Default)]
 struct Scopes {
     /// For each scope, the job that carries out its directives.
     runners: Vec<Job>,
-    jobs: Vec<(&'static str, Job)>,
+    jobs: Jobs,
     handles: BTreeMap<ScopeId, ScopeHandle>,
     covered: BTreeMap<ScopeId, CoveredScope>,
 }
 
 impl Scopes {
     /// Adds a scope, with the jobs that validate and scrub it.
-    fn add(&mut self, context: TierContext<'_>, tier: AssembledScope, scrub_every: Duration) {
-        let AssembledScope { scope, rows, validator, coverage, jobs } = tier;
+    fn add(
+        &mut self,
+        context: TierContext<'_>,
+        store: &TierStore,
+        opened: &BTreeMap<ScopeId, (Sink, TierStore)>,
+        scrub_every: Duration,
+    ) -> Result<(), WorkerError> {
+        let AssembledScope { scope, rows, validator, coverage, jobs } = match store {
+            TierStore::Feed => hot::scope::assemble(&context),
+            TierStore::Candles(candles) => warm::assemble(&context, candles)?,
+            TierStore::Tables(versions, folder) => {
+                cold::assemble(&context, versions, folder, opened)?
+            }
+        };
         let TierContext { id, sink, .. } = context;
         self.runners.push(scope);
         self.jobs.extend(jobs);
@@ -301,6 +349,7 @@ impl Scopes {
         context.results.watch(Check::Storage, sink.findings());
         let (sink, status, results) = (sink.clone(), context.status.subscribe(), context.results);
         self.handles.insert(id.clone(), ScopeHandle { sink, rows, status, results, validator });
+        Ok(())
     }
 
     /// Adds the event log's scrub. Check results are kept per scope, so its results are reported under the hot scope.
@@ -384,9 +433,7 @@ fn open_log(
 fn venue_jobs(
     settings: &VenueSettings,
     OpenedVenue { feed, run, .. }: OpenedVenue,
-    log: &EventLog,
-    session: &Arc<SessionState>,
-    coverage: &Arc<CoverageTracker>,
+    WorkerState { log, session, coverage, .. }: &WorkerState,
 ) -> impl Iterator<Item = (&'static str, Job)> + use<> {
     let (venue, session, coverage) = (settings.venue, Arc::clone(session), Arc::clone(coverage));
     let is_new = log.resume_points(venue).is_empty();

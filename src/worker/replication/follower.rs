@@ -106,10 +106,8 @@ impl Follower {
     }
 
     async fn copy_blobs(&self, records: &[Bytes], from: &RegionName) -> Result<(), BlobError> {
-        match &self.blobs {
-            Some(blobs) => blobs.copy(records, from).await,
-            None => Ok(()),
-        }
+        let Some(blobs) = &self.blobs else { return Ok(()) };
+        blobs.copy(records, from).await
     }
 
     /// Sends one request to the best source and applies the response. Safe to cancel while it waits.

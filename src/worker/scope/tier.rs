@@ -160,16 +160,12 @@ pub trait Maintenance: Send {
 
 /// Waits for a tier's input. Never returns for a tier that reads no events.
 pub async fn next_input(tier: &mut impl TierWriter) -> Result<Input, TierError> {
-    match tier.reader() {
-        Some(reader) => reader.next().await,
-        None => std::future::pending().await,
-    }
+    let Some(reader) = tier.reader() else { return std::future::pending().await };
+    reader.next().await
 }
 
 /// Passes the result of [`next_input`] to the tier.
 pub async fn process_input(tier: &mut impl TierWriter, input: Input) -> Result<(), TierError> {
-    match tier.reader() {
-        Some(reader) => reader.process(input).await,
-        None => Ok(()),
-    }
+    let Some(reader) = tier.reader() else { return Ok(()) };
+    reader.process(input).await
 }

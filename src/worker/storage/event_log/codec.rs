@@ -39,8 +39,8 @@ pub enum EventCodecError {
     UnsupportedVersion { version: u8 },
 }
 
-/// Returns the record kind for an event, or `None` if the event is not stored. `with_provenance` states whether every binary that
-/// may open the log can read trades with provenance.
+/// Returns the record kind for an event, or `None` if the event is not stored. `with_provenance` states
+/// whether every binary that may open the log can read trades with provenance.
 pub fn kind_of(event: &FeedEvent, with_provenance: bool) -> Option<u8> {
     Some(match event {
         FeedEvent::Trade(_, Via::Log) => TRADE,
@@ -86,8 +86,8 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
                 FeedGap::Book(BookGap::Checksum) => to.push(1),
                 FeedGap::Book(BookGap::Unreadable) => to.push(2),
                 FeedGap::Book(BookGap::Crossed) => to.push(3),
-                FeedGap::Book(BookGap::Missing) => to.push(5),
                 FeedGap::Book(BookGap::NoSnapshot) => to.push(4),
+                FeedGap::Book(BookGap::Missing) => to.push(5),
             }
         }
         FeedEvent::GapLost { source, ids } => {
@@ -158,11 +158,7 @@ pub fn write_summary(summary: &LogSummary, to: &mut Vec<u8>) {
 
 pub fn read_summary(body: &[u8]) -> Result<LogSummary, EventCodecError> {
     let mut from = Reader { kind: SUMMARY, rest: body };
-    let mut acknowledged = BTreeMap::new();
-    for _ in 0..from.u32()? {
-        let (consumer, position) = from.acknowledged()?;
-        acknowledged.insert(consumer, position);
-    }
+    let acknowledged = (0..from.u32()?).map(|_| from.acknowledged()).collect::<Result<_, _>>()?;
     let mut resume = BTreeMap::new();
     for _ in 0..from.u32()? {
         let source = from.source()?;

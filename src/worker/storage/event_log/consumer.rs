@@ -60,9 +60,8 @@ impl Consumer {
             self.at = last.next;
             let mut events = Vec::new();
             for record in &records {
-                events.extend(
-                    decode_event(record)?.map(|event| LoggedEvent { event, next: record.next }),
-                );
+                let next = record.next;
+                events.extend(decode_event(record)?.map(|event| LoggedEvent { event, next }));
             }
             if !events.is_empty() {
                 return Ok(events);

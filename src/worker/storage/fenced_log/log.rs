@@ -47,28 +47,20 @@ const MEMORY_RECORDS_MIN: usize = 512;
 /// Chunk size for reading the log from disk.
 const READ_BYTES: usize = 4 << 20;
 
-/// How a record reached this sink.
+/// How a record reached this sink. The discriminants are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// Written by this worker as the holder.
-    Local,
+    Local = 1,
     /// Replicated from another sink.
-    Replicated,
+    Replicated = 2,
     /// Fetched from a sealed sink under a reserved token.
-    Adopted,
+    Adopted = 3,
 }
 
 impl Origin {
-    fn code(self) -> u8 {
-        match self {
-            Self::Local => 1,
-            Self::Replicated => 2,
-            Self::Adopted => 3,
-        }
-    }
-
     fn from_code(code: u8) -> Option<Self> {
-        [Self::Local, Self::Replicated, Self::Adopted].into_iter().find(|o| o.code() == code)
+        [Self::Local, Self::Replicated, Self::Adopted].into_iter().find(|it| *it as u8 == code)
     }
 
     pub fn fate(self) -> Fate {
@@ -612,7 +604,7 @@ fn check_successor(
 }
 
 fn encode_entry(out: &mut Vec<u8>, entry: &ChainEntry) {
-    out.push(entry.origin.code());
+    out.push(entry.origin as u8);
     record::put_token(out, entry.presented_token);
     out.extend(entry.at.wall.0.to_le_bytes());
     out.extend(entry.at.boot_ns.to_le_bytes());

@@ -16,34 +16,25 @@ const LAYOUT_WITH_PROOFS: u8 = 2;
 /// The maximum number of rows per record. 4 venues × 200 symbols × a burst of revisions is below a tenth of this.
 pub const ROWS_MAX: usize = 100_000;
 
+/// The discriminants are stored in records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BatchKind {
-    Data,
+    Data = 1,
     /// Has no rows, and shows that the holder is alive.
-    Heartbeat,
+    Heartbeat = 2,
     /// The first record of an epoch.
-    EpochStart,
+    EpochStart = 3,
     /// A token's last record, with its remaining rows, unless a [`BatchKind::Reopen`] follows.
-    Barrier,
+    Barrier = 4,
     /// Resumes the same token after a barrier whose handover did not happen.
-    Reopen,
+    Reopen = 5,
 }
 
 impl BatchKind {
-    fn code(self) -> u8 {
-        match self {
-            Self::Data => 1,
-            Self::Heartbeat => 2,
-            Self::EpochStart => 3,
-            Self::Barrier => 4,
-            Self::Reopen => 5,
-        }
-    }
-
     fn from_code(code: u8) -> Option<Self> {
         [Self::Data, Self::Heartbeat, Self::EpochStart, Self::Barrier, Self::Reopen]
             .into_iter()
-            .find(|kind| kind.code() == code)
+            .find(|kind| *kind as u8 == code)
     }
 }
 
@@ -131,7 +122,7 @@ impl BatchRecord {
         let mut out = Vec::with_capacity(96 + self.proofs.len() + self.rows.len());
         let h = &self.header;
         out.push(if self.proofs.is_empty() { LAYOUT } else { LAYOUT_WITH_PROOFS });
-        out.push(h.kind.code());
+        out.push(h.kind as u8);
         put_token(&mut out, h.token);
         put_position(&mut out, h.prev);
         for time in [h.opened_at, h.sealed_at, h.watermark] {

@@ -309,9 +309,8 @@ impl<T: TierTables> Store for SqliteStore<T> {
         if seq == self.position.seq {
             return Ok(Some(self.position.hash));
         }
-        let own = self
-            .db
-            .prepare_cached("SELECT hash FROM batch WHERE seq = ?1")
+        let query = self.db.prepare_cached("SELECT hash FROM batch WHERE seq = ?1");
+        let own = query
             .and_then(|mut q| q.query_row([seq.cast_signed()], |r| r.get(0)).optional())
             .map_err(|source| self.classify_error(source))?;
         if own.is_some() {

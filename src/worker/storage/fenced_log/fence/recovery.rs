@@ -193,13 +193,10 @@ impl Inner {
         let now = result.as_ref().err().map(ToString::to_string);
         let is_full = matches!(result, Err(SinkError::Store(StoreError::Full { .. })));
         let before = std::mem::replace(&mut *lock(&self.store_error), now.clone());
+        let scope = &self.scope;
         match (&before, &now) {
-            (None, Some(error)) => {
-                tracing::warn!(scope = %self.scope, error, "the store rejects records")
-            }
-            (Some(_), None) => {
-                tracing::info!(scope = %self.scope, "the store has all records again")
-            }
+            (None, Some(error)) => tracing::warn!(%scope, error, "the store rejects records"),
+            (Some(_), None) => tracing::info!(%scope, "the store has all records again"),
             _ => {}
         }
         self.view.send_if_modified(|view| {
