@@ -74,7 +74,7 @@ pub(crate) fn assemble(
     let validator = TableValidator {
         sink: sink.clone(),
         replica: Arc::clone(&replica),
-        others: context.peer_replicas(),
+        peers: context.peer_replicas(),
         results: Arc::clone(&context.results),
         clock,
     };
