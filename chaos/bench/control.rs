@@ -1,9 +1,9 @@
 //! Benchmarks the control plane against etcd. Both clusters run at the same time; each round loads one and then the
 //! other, and the order alternates between rounds.
 
+use crate::cluster::{BenchCluster, BenchLabArgs};
 use crate::etcd::{self, Etcd};
 use crate::load::{self, Client, LoadResult};
-use crate::cluster::{BenchCluster, BenchLabArgs};
 use crate::report::{PerfThreshold, Ratios, Report, Rounds, Row};
 use crate::{BenchError, ResultExt, host};
 use clap::{Args, ValueEnum};
@@ -53,15 +53,15 @@ pub struct Options {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = RowGroup::ALL)]
     rows: Vec<RowGroup>,
     #[command(flatten)]
-    place: BenchLabArgs,
+    lab_args: BenchLabArgs,
     #[arg(long, short, value_enum, default_value = "table")]
     output: Output,
 }
 
 /// Runs the selected benchmarks and prints the report. Returns false if a threshold was missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
-    std::fs::create_dir_all(&options.place.data).context(options.place.data.display())?;
-    let sync = host::sync_cost(&options.place.data).context("the disk")?;
+    std::fs::create_dir_all(&options.lab_args.data).context(options.lab_args.data.display())?;
+    let sync = host::sync_cost(&options.lab_args.data).context("the disk")?;
     let mut report = Report {
         peer: etcd::installed_version().map(|version| format!("etcd {version}")),
         rounds: options.rounds,
@@ -109,7 +109,7 @@ async fn run_on_loopback(options: &Options) -> Result<Vec<Row>, BenchError> {
 }
 
 async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec<Row>, BenchError> {
-    let peer = Etcd::start_in_lab(&ours.lab, options.place.base_port).await?;
+    let peer = Etcd::start_in_lab(&ours.lab, options.lab_args.base_port).await?;
     let kinds = [
         Workload {
             group: RowGroup::Write,
@@ -223,7 +223,7 @@ async fn start_cluster(
     rtt_ms: [u64; 3],
 ) -> Result<BenchCluster, BenchError> {
     let clients = options.clients.iter().copied().max().unwrap_or(1);
-    BenchCluster::start(options.place.lab(name), rtt_ms, clients).await
+    BenchCluster::start(options.lab_args.lab(name), rtt_ms, clients).await
 }
 
 /// Prints a result to stderr, because the whole run takes minutes, and returns it.

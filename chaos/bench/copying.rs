@@ -1,8 +1,8 @@
 //! Benchmarks copying cold table files between two regions: on loopback against a plain rsync daemon, and over a
 //! simulated WAN link.
 
-use crate::links::start_link;
 use crate::host::{elapsed_ms, load_average};
+use crate::links::start_link;
 use crate::report::{PerfThreshold, check_thresholds, median};
 use crate::{BenchError, BoxError, ResultExt};
 use clap::Args;
@@ -80,31 +80,31 @@ async fn measure(options: &Options) -> Result<bool, BoxError> {
     let data = options.data.canonicalize()?;
     let authority = Authority::new(DOMAIN, CLUSTER)?;
     let start = async |name, other| Region::start(&data, &authority, name, other).await;
-    let near = start(SOURCE_REGION, TARGET_REGION).await?;
+    let source = start(SOURCE_REGION, TARGET_REGION).await?;
     let sizes = std::iter::repeat_n(SMALL_BYTES, SMALL_FILES).chain([LARGE_BYTES]);
-    let files = near.write_random_files("2026-01-10", sizes)?;
+    let files = source.write_random_files("2026-01-10", sizes)?;
     let many =
-        near.write_random_files("2026-01-11", std::iter::repeat_n(WAN_FILE_BYTES, WAN_FILES))?;
+        source.write_random_files("2026-01-11", std::iter::repeat_n(WAN_FILE_BYTES, WAN_FILES))?;
 
     let (mut ours, mut rsync, mut read) = (Vec::new(), Vec::new(), Vec::new());
     let daemon = Rsync::start(&data.join(SOURCE_REGION))?;
     for round in 0..options.rounds {
-        let far = start(TARGET_REGION, SOURCE_REGION).await?;
-        far.set_peer_address(&near, near.addr);
-        ours.push(far.time_fetch(&files).await?);
-        read.push(far.time_verify(&files)?);
-        far.stop_and_delete()?;
+        let target = start(TARGET_REGION, SOURCE_REGION).await?;
+        target.set_peer_address(&source, source.addr);
+        ours.push(target.time_fetch(&files).await?);
+        read.push(target.time_verify(&files)?);
+        target.stop_and_delete()?;
         rsync.push(daemon.copy("2026-01-10", &data.join(format!("rsync-{round}")))?);
     }
-    let far = start(TARGET_REGION, SOURCE_REGION).await?;
-    far.set_peer_address(&near, start_link(near.addr, WAN_RTT).await?);
-    far.time_fetch(&many[..1]).await?; // Establishes the connection before timing starts.
+    let target = start(TARGET_REGION, SOURCE_REGION).await?;
+    target.set_peer_address(&source, start_link(source.addr, WAN_RTT).await?);
+    target.time_fetch(&many[..1]).await?; // Establishes the connection before timing starts.
     let (singly, together) = many[1..].split_at(SEQUENTIAL_FILES);
     let mut one = Vec::new();
     for file in singly {
-        one.push(far.time_fetch(std::slice::from_ref(file)).await?);
+        one.push(target.time_fetch(std::slice::from_ref(file)).await?);
     }
-    let (one, all) = (median(one), far.time_fetch(together).await?);
+    let (one, all) = (median(one), target.time_fetch(together).await?);
     let faster = one * together.len() as f64 / all;
     let (ours, rsync, read) = (median(ours), median(rsync), median(read));
     std::fs::remove_dir_all(&data)?;

@@ -1,7 +1,7 @@
 //! Benchmarks the cost of live trades: first the event log alone, then three workers that ingest a busy market.
 
-use crate::host::{cpu_us, elapsed_ms, load_average, own_pid, resident_mib};
 use crate::cluster::{self, BenchLabArgs};
+use crate::host::{cpu_us, elapsed_ms, load_average, own_pid, resident_mib};
 use crate::report::{PerfThreshold, check_thresholds};
 use crate::{BenchError, ResultExt};
 use clap::Args;
@@ -38,21 +38,21 @@ pub struct Options {
     #[arg(long, default_value_t = 30)]
     secs: u64,
     #[command(flatten)]
-    place: BenchLabArgs,
+    lab_args: BenchLabArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a threshold is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = load_average();
-    let log = options.place.data.join("events");
-    let EventLogResults { events_per_cpu_sec, open_ms: [young, old] } =
+    let log = options.lab_args.data.join("events");
+    let EventLogResults { events_per_cpu_sec, open_ms: [minute_ms, hour_ms] } =
         measure_event_log(&log).await.context("the log")?;
     let busy = measure_at_trade_rate(&options, options.trades).await?;
     let usual = measure_at_trade_rate(&options, TRADE_RATE_FOR_100_MB).await?;
     let (stored, percent) = (usual.stored_mb_per_hour, 100.0 * usual.cores);
     println!("| what | |\n|---|---|");
     println!("| events a second through the event log, one core | {events_per_cpu_sec:.0} |");
-    println!("| it opens after a minute, after an hour | {young:.1} ms, {old:.1} ms |");
+    println!("| it opens after a minute, after an hour | {minute_ms:.1} ms, {hour_ms:.1} ms |");
     println!("| events that a worker stores, MB an hour | {:.0} |", busy.stored_mb_per_hour);
     println!("| sent between two regions, both ways | {:.1} % of that |", 100.0 * busy.sent_ratio);
     println!("| CPU of a worker at {stored:.0} MB an hour | {percent:.1} % of a core |");
@@ -62,7 +62,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
             1e5,
             events_per_cpu_sec,
         ),
-        PerfThreshold::at_most("an hour's log opens in ≤ 100 ms", 100.0, old),
+        PerfThreshold::at_most("an hour's log opens in ≤ 100 ms", 100.0, hour_ms),
         PerfThreshold::at_most("sent beside stored ≤ 0.1", 0.1, busy.sent_ratio),
         PerfThreshold::at_most("cores at 100 MB an hour ≤ 0.02", 0.02, usual.cores),
     ];
@@ -161,7 +161,7 @@ pub struct WorkerUsage {
 async fn measure_at_trade_rate(options: &Options, trades: u32) -> Result<WorkerUsage, BenchError> {
     let default_rate = 8; // Default trades per second of both pairs together.
     let trade_rate_factor = (trades / default_rate).max(1);
-    let lab = DemoOptions { trade_rate_factor, pairs: 2, ..options.place.lab("market") };
+    let lab = DemoOptions { trade_rate_factor, pairs: 2, ..options.lab_args.lab("market") };
     run_and_measure_workers(lab, Duration::from_secs(options.secs)).await
 }
 

@@ -6,8 +6,8 @@
 
 mod fresh_candles;
 
-use crate::etcd::Etcd;
 use crate::cluster::{self, BenchCluster, BenchLabArgs};
+use crate::etcd::Etcd;
 use crate::{BenchError, ResultExt, host};
 use clap::Args;
 use cryptorun_lab::demo::DemoOptions;
@@ -40,7 +40,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     older: Option<PathBuf>,
     #[command(flatten)]
-    place: BenchLabArgs,
+    lab_args: BenchLabArgs,
 }
 
 /// A future that retries a write on one surviving node until it is acknowledged.
@@ -54,7 +54,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
         passed &= measure_leader_loss(&options).await?;
     }
     if options.regions > 0 {
-        passed &= regions(&options).await?;
+        passed &= measure_region_loss(&options).await?;
     }
     if options.fresh > 0 {
         passed &= measure_fresh_candles(&options).await?;
@@ -64,7 +64,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 }
 
 async fn measure_leader_loss(options: &Options) -> Result<bool, BenchError> {
-    let ours = BenchCluster::start(options.place.lab("failover"), [0; 3], 1).await?;
+    let ours = BenchCluster::start(options.lab_args.lab("failover"), [0; 3], 1).await?;
     let measured = kill_leaders(options, &ours).await;
     ours.lab.stop().await;
     let (own, peer) = measured?;
@@ -81,7 +81,7 @@ async fn kill_leaders(
     options: &Options,
     ours: &BenchCluster,
 ) -> Result<(Times, Times), BenchError> {
-    let mut peer = Etcd::start_in_lab(&ours.lab, options.place.base_port).await?;
+    let mut peer = Etcd::start_in_lab(&ours.lab, options.lab_args.base_port).await?;
     let supervisor = &ours.lab.supervisor;
     let (mut own, mut others) = (Vec::new(), Vec::new());
     for round in 0..options.rounds {
@@ -115,10 +115,10 @@ async fn time_recovery(
 }
 
 /// Measures failover after the loss of the leader's whole region, in mode `auto` with the minimum detection time.
-async fn regions(options: &Options) -> Result<bool, BenchError> {
+async fn measure_region_loss(options: &Options) -> Result<bool, BenchError> {
     let mut took = Vec::new();
     for _ in 0..options.regions {
-        took.push(cluster::time_region_failover(options.place.lab("region")).await?);
+        took.push(cluster::time_region_failover(options.lab_args.lab("region")).await?);
     }
     Ok(print_median("region lost to new authority, profile near, auto, detection 5 s", &took)
         <= 7_000.0)
@@ -129,7 +129,7 @@ async fn regions(options: &Options) -> Result<bool, BenchError> {
 async fn measure_fresh_candles(options: &Options) -> Result<bool, BenchError> {
     let (mut own, mut older) = (Vec::new(), Vec::new());
     for _ in 0..options.fresh {
-        let lab = options.place.lab("fresh");
+        let lab = options.lab_args.lab("fresh");
         own.push(fresh_candles::measure(lab.clone()).await?);
         if let Some(program) = options.older.clone() {
             older.push(fresh_candles::measure(DemoOptions { program, ..lab }).await?);

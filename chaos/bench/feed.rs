@@ -4,9 +4,9 @@
 //! Also measures workers that follow many pairs at four venues.
 
 use crate::BenchError;
+use crate::cluster::BenchLabArgs;
 use crate::events::{self, WorkerUsage};
 use crate::host::{cpu_us, load_average, own_pid};
-use crate::cluster::BenchLabArgs;
 use crate::report::{PerfThreshold, check_thresholds, median};
 use clap::Args;
 use cryptorun_core::types::time::WallTime;
@@ -48,7 +48,7 @@ pub struct Options {
     #[arg(long, default_value_t = 30)]
     secs: u64,
     #[command(flatten)]
-    place: BenchLabArgs,
+    lab_args: BenchLabArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a threshold is missed.
@@ -79,7 +79,8 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     println!("| frames of {} bytes, one core | a second |\n|---|---|", bytes / frames.len());
     println!("| decoded, in the book, proven by checksum | {ours:.0} |");
     println!("| serde_json into fixed point alone | {peer:.0} |");
-    let wide = DemoOptions { all_venues: true, pairs: options.pairs, ..options.place.lab("wide") };
+    let wide =
+        DemoOptions { all_venues: true, pairs: options.pairs, ..options.lab_args.lab("wide") };
     let WorkerUsage { cores, max_resident_mib, stored_mb_per_hour, sent_ratio, complete_sources } =
         events::run_and_measure_workers(wide, Duration::from_secs(options.secs)).await?;
     println!("\n| a worker with {} pairs at each of four venues | |\n|---|---|", options.pairs);

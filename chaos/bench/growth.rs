@@ -95,7 +95,7 @@ pub struct Options {
     #[arg(long, value_delimiter = ',', conflicts_with = "rows")]
     pub batch_gb: Vec<u16>,
     #[command(flatten)]
-    pub place: BenchLabArgs,
+    pub lab_args: BenchLabArgs,
     /// Internal: measure the worker data in this directory and print the results as JSON
     #[arg(long, hide = true)]
     pub look: Option<PathBuf>,
@@ -143,10 +143,10 @@ fn table(rows: &[Row]) -> String {
     for row in rows {
         let [usual, tenfold] = row.values;
         let (times, most) = (row.ratio(), row.allowed_growth.max_ratio());
-        let word = if row.is_within_limit() { "holds" } else { "**grows**" };
+        let verdict = if row.is_within_limit() { "holds" } else { "**grows**" };
         let label = row.label;
         text.push_str(&format!(
-            "| {label} | {usual:.2} | {tenfold:.2} | {times:.2} × | {most} ×: {word} |\n"
+            "| {label} | {usual:.2} | {tenfold:.2} | {times:.2} × | {most} ×: {verdict} |\n"
         ));
     }
     text

@@ -40,7 +40,7 @@ pub struct Options {
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     #[command(flatten)]
-    place: BenchLabArgs,
+    lab_args: BenchLabArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if the threshold is missed.
@@ -65,7 +65,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 /// Returns the configuration in the demo's `cluster.yaml`.
 async fn config(options: &Options) -> Result<ClusterConfig, BenchError> {
     // `live` leaves out the simulated venue.
-    let lab = Lab::prepare(&DemoOptions { live: true, ..options.place.lab("leases") }).await?;
+    let lab = Lab::prepare(&DemoOptions { live: true, ..options.lab_args.lab("leases") }).await?;
     let config = read_cluster(&lab.folder.join("cluster.yaml")).context("cluster.yaml");
     lab.stop().await;
     config
@@ -80,7 +80,7 @@ struct LeaseFixture {
     /// Keys of the changed records that the state store would have to persist.
     unsaved: BTreeSet<RecordKey>,
     hash: Hash,
-    hashed: Vec<u8>,
+    hash_buffer: Vec<u8>,
 }
 
 struct Worker {
@@ -149,7 +149,7 @@ impl LeaseFixture {
         let sent = Payload::new(entry).context("an entry")?;
         let taken = Payload::decode(sent.bytes()).context("an entry")?;
         let applied = self.machine.apply(self.index, taken.entry());
-        let mut chain = StateHasher::after(self.hash, self.index, &mut self.hashed);
+        let mut chain = StateHasher::after(self.hash, self.index, &mut self.hash_buffer);
         for key in applied.changed {
             chain.add_record(&self.machine, &key).context("an entry")?;
             self.unsaved.insert(key);

@@ -4,9 +4,9 @@
 //! Checks of an empty store read nothing, so the difference between the runs is the cost of validating and scrubbing
 //! the month, plus any other cost that depends on the store's size.
 
+use crate::cluster::{self, BenchLabArgs};
 use crate::growth::worker::{MINUTE_US, candle};
 use crate::host::{cpu_us, load_average};
-use crate::cluster::{self, BenchLabArgs};
 use crate::report::{PerfThreshold, check_thresholds, median};
 use crate::{BenchError, ResultExt};
 use clap::Args;
@@ -41,7 +41,7 @@ pub struct Options {
     #[arg(long, default_value_t = 300)]
     secs: u64,
     #[command(flatten)]
-    place: BenchLabArgs,
+    lab_args: BenchLabArgs,
 }
 
 struct ValidationMetrics {
@@ -71,7 +71,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 }
 
 async fn measure(options: &Options, days: u64) -> Result<ValidationMetrics, BenchError> {
-    let settings = options.place.lab("validation");
+    let settings = options.lab_args.lab("validation");
     let lab = Lab::prepare(&DemoOptions { fast: false, shipped_timers: true, ..settings }).await?;
     let measured = async {
         fill(&lab, days, options.symbols).context("the candles")?;

@@ -1,9 +1,9 @@
 //! The model checking runs: the bounds for each model, and for each mutant bounds wide enough to detect it.
 
+use crate::approvals::{self, ApprovalModel};
 use crate::clock::Rate;
 use crate::lease::{self, LeaseModel};
 use crate::mutants::Mutant;
-use crate::approvals::{self, ApprovalModel};
 use crate::report::Order::{BreadthFirst, DepthFirst};
 use crate::report::{CheckedModel, Run, explore};
 use crate::sinks::{self, SinkModel};
@@ -53,17 +53,17 @@ pub fn mutant(mutant: Mutant) -> Run {
     let alone = lease::Bounds { leader_changes: 0, ..fast.clone() };
     let bounds = match mutant {
         Mutant::ActWithoutDeadline => lease::Bounds { renewals: [0, 0, 3], ..alone },
-        Mutant::LateAnswerRevives | Mutant::OthersRelease => {
+        Mutant::LateResponseRevivesLease | Mutant::NonHolderReleases => {
             lease::Bounds { releases: 1, ticks: 2, ..alone }
         }
-        Mutant::OpenFrees | Mutant::OpenInherits => {
+        Mutant::SecondSessionFreesLease | Mutant::SecondSessionInheritsLease => {
             lease::Bounds { reopens: true, renewals: [1, 2, 0], ticks: 1, ..alone }
         }
         Mutant::RestoreGrantsAtOnce => {
             lease::Bounds { restores: 1, renewals: [0, 0, 3], ticks: 1, ..alone }
         }
         Mutant::RetryResetsTime => lease::Bounds { repeats: 1, ..alone },
-        Mutant::AnswerBySeqAlone => {
+        Mutant::ResponseMatchedBySeq => {
             lease::Bounds { reopens: true, renewals: [0, 3, 1], ticks: 4, ..alone }
         }
         Mutant::ClockBeforeBase => lease::Bounds { ticks: 4, ..fast },
@@ -80,7 +80,7 @@ fn approval_bounds_for(mutant: Mutant) -> Option<approvals::Bounds> {
         Mutant::ApprovalNotBound | Mutant::ApprovalNotUsedUp => {
             approvals::Bounds { leaves: 0, ..concurrent_requests() }
         }
-        Mutant::OneHumanTwice | Mutant::ApprovalOutlivesLog | Mutant::ApprovalOutlivesWall => {
+        Mutant::OneUserCountsTwice | Mutant::ApprovalOutlivesLog | Mutant::ApprovalOutlivesWall => {
             approvals::Bounds { denials: 0, ..denials_and_expiry() }
         }
         Mutant::DenialIgnored => approvals::Bounds { waits: 0, ..denials_and_expiry() },
@@ -105,7 +105,7 @@ fn sink_bounds_for(mutant: Mutant) -> Option<sinks::Bounds> {
         | Mutant::SealDuringWrite
         | Mutant::SealNotKept => failover(),
         Mutant::ForkNotCut => sinks::Bounds { reconnects: 1, ..failover() },
-        Mutant::MaximumInMemory => sinks::Bounds { crashes: 1, ..failover() },
+        Mutant::HighestTokenInMemory => sinks::Bounds { crashes: 1, ..failover() },
         Mutant::TokenReadAtWrite => sinks::Bounds { crashes: 0, reconnects: 1, ..failover() },
         Mutant::SwitchoverUnsealed => interrupted_switchover(),
         Mutant::BarrierIsAFlag | Mutant::AbortAfterHandover | Mutant::ControllerHandsOver => {
@@ -226,8 +226,8 @@ mod tests {
     #[test]
     fn mutants_violate_the_expected_properties() {
         for (mutant_, property) in [
-            (Mutant::DeadlineFromAnswer, "holder_stops_g_before_the_next_grant"),
-            (Mutant::OpenInherits, "one_holder"),
+            (Mutant::DeadlineFromResponse, "holder_stops_g_before_the_next_grant"),
+            (Mutant::SecondSessionInheritsLease, "one_holder"),
             (Mutant::RestoreGrantsAtOnce, "holder_stops_g_before_the_next_grant"),
             (Mutant::SealDuringWrite, "no_sink_takes_a_lower_token"),
             (Mutant::ControllerHandsOver, "handed_over_is_over"),

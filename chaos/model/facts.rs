@@ -26,8 +26,8 @@ macro_rules! facts {
 }
 
 facts! {
-    GrantAfterRunOut = "a regrant after a lease ran out",
-    GrantAfterGivingBack = "a regrant after a lease was given back",
+    GrantAfterExpiry = "a regrant after a lease ran out",
+    GrantAfterRelease = "a regrant after a lease was given back",
     StampedEntryLost = "a change of leader lost a stamped entry",
     Restore = "a restore from a snapshot",
     Regrant = "a regrant",
@@ -36,10 +36,10 @@ facts! {
     SwitchoverDone = "a switchover that is done",
     FailoverGranted = "a failover past its grant, its holder lost",
     GrantWithUnsealedSink = "a failover while a sink could not be sealed",
-    WriteTurnedAway = "a write turned away by a sink",
+    WriteRejected = "a write turned away by a sink",
     ApprovalRefused = "an approval that was refused",
     ApprovalExpired = "a request that expired without approval",
-    HolderWentOn = "a drained holder that went on",
+    DrainedHolderResumed = "a drained holder that went on",
 }
 
 /// Counts how often each fact was reached.

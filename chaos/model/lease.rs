@@ -257,8 +257,8 @@ impl LeaseModel {
         if let Some(token) = new_token.filter(|token| old_token != Some(*token)) {
             state.grants.push((token, tick));
             match state.ended {
-                Some(LeaseEnd::Expired) => self.facts.reached(Fact::GrantAfterRunOut),
-                Some(LeaseEnd::Released) => self.facts.reached(Fact::GrantAfterGivingBack),
+                Some(LeaseEnd::Expired) => self.facts.reached(Fact::GrantAfterExpiry),
+                Some(LeaseEnd::Released) => self.facts.reached(Fact::GrantAfterRelease),
                 None => {}
             }
         }
@@ -312,7 +312,7 @@ impl LeaseModel {
                 _ => process.before_attempt = Some(leases.clone()),
             }
         }
-        if !self.has_mutant(Mutant::DeadlineFromAnswer) {
+        if !self.has_mutant(Mutant::DeadlineFromResponse) {
             process.leases = Some(Digested::new(next));
         }
         process.outstanding = Some(seq);
@@ -331,14 +331,14 @@ impl LeaseModel {
         };
         let mut leases = HeldLeases::clone(leases);
         let mut renewed = Renewed::clone(&reply.renewed);
-        if self.has_mutant(Mutant::AnswerBySeqAlone) {
+        if self.has_mutant(Mutant::ResponseMatchedBySeq) {
             renewed.cluster = leases.cluster();
             renewed.session = leases.session().clone();
         }
-        if self.has_mutant(Mutant::DeadlineFromAnswer) {
+        if self.has_mutant(Mutant::DeadlineFromResponse) {
             leases.begin_attempt(boot_ns(process.rate, state.tick));
         }
-        if self.has_mutant(Mutant::LateAnswerRevives) {
+        if self.has_mutant(Mutant::LateResponseRevivesLease) {
             for lease in &renewed.extended {
                 leases.undo_relinquish(&lease.scope, lease.token);
             }
@@ -418,7 +418,7 @@ impl LeaseModel {
 
     /// Drops responses that no worker can accept any more, which is equivalent to losing them.
     fn drop_stale_responses(&self, state: &mut State) {
-        if self.has_mutant(Mutant::AnswerBySeqAlone) {
+        if self.has_mutant(Mutant::ResponseMatchedBySeq) {
             return;
         }
         let processes = &state.processes;

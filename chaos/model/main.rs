@@ -11,11 +11,11 @@ use std::time::Instant;
 #[command(name = "cryptorun-model", version)]
 struct Args {
     #[command(subcommand)]
-    command: Cmd,
+    command: Verb,
 }
 
 #[derive(Subcommand)]
-enum Cmd {
+enum Verb {
     /// Check every model; exit with 1 if a property is violated, a required state is not reached, or the search times
     /// out.
     Check {
@@ -37,9 +37,9 @@ enum Cmd {
 fn main() -> ExitCode {
     let begun = Instant::now();
     let passed = match Args::parse().command {
-        Cmd::Check { only } => check(&only.unwrap_or_default()),
-        Cmd::Mutants { only } => mutants(&only.unwrap_or_default()),
-        Cmd::Explain { mutant } => return explain(&mutant),
+        Verb::Check { only } => check(&only.unwrap_or_default()),
+        Verb::Mutants { only } => mutants(&only.unwrap_or_default()),
+        Verb::Explain { mutant } => return explain(&mutant),
     };
     let verdict = if passed { "all good" } else { "FAILED" };
     println!("{verdict} in {:.1} s", begun.elapsed().as_secs_f32());

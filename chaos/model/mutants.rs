@@ -36,19 +36,19 @@ macro_rules! mutants {
 
 mutants! {
     ActWithoutDeadline = "x2-act-without-deadline", "readers and writers ignore the lease's deadline";
-    LateAnswerRevives = "x7-late-answer-revives", "a late response revives a released lease";
-    OthersRelease = "x8-others-release", "a process other than the holder releases the lease";
-    OpenFrees = "x9-open-frees", "a duplicate process frees the first one's lease";
-    OpenInherits = "x9-open-inherits", "a duplicate process inherits the first one's lease";
+    LateResponseRevivesLease = "x7-late-answer-revives", "a late response revives a released lease";
+    NonHolderReleases = "x8-others-release", "a process other than the holder releases the lease";
+    SecondSessionFreesLease = "x9-open-frees", "a duplicate process frees the first one's lease";
+    SecondSessionInheritsLease = "x9-open-inherits", "a duplicate process inherits the first one's lease";
     RestoreGrantsAtOnce = "x10-restore-grants-at-once", "a restored cluster grants without waiting";
     RateBeyondRho = "x14-rate-beyond-rho", "a holder's clock is off by twice rho";
     NoRateAllowance = "x15-no-rate-allowance", "neither span allows for rho";
     ClockBeforeBase = "x16-clock-before-base", "a leader's span counts from before its base";
     OldAnchorKept = "x17-old-anchor-kept", "a node that leads again keeps its old anchor";
     StampBeforeReceipt = "x18-stamp-before-receipt", "a renewal is stamped with a clock read before it was sent";
-    DeadlineFromAnswer = "x19-deadline-from-answer", "the deadline counts from the response";
+    DeadlineFromResponse = "x19-deadline-from-answer", "the deadline counts from the response";
     RetryResetsTime = "x20-retry-resets-time", "the deadline counts from a retry";
-    AnswerBySeqAlone = "x21-answer-by-seq-alone", "a response is matched by its number alone";
+    ResponseMatchedBySeq = "x21-answer-by-seq-alone", "a response is matched by its number alone";
     TailBeforeSeal = "x3-tail-before-seal", "a sink reports its end before it is sealed";
     EverySinkRequired = "x4-every-sink-required", "a plan does not go on without a sink that cannot be reached";
     BarrierIsAFlag = "x5-barrier-is-a-flag", "a barrier stops admission, not the log";
@@ -56,7 +56,7 @@ mutants! {
     ControllerHandsOver = "x8-controller-hands-over", "the controller hands over before the holder stops";
     SealDuringWrite = "x11-seal-during-write", "a seal does not wait for the write in flight";
     TokenReadAtWrite = "x12-token-read-at-write", "the token is read when writing, not when admitted";
-    MaximumInMemory = "x13-maximum-in-memory", "a sink forgets its highest token in a crash";
+    HighestTokenInMemory = "x13-maximum-in-memory", "a sink forgets its highest token in a crash";
     SwitchoverUnsealed = "switchover-unsealed", "a switchover continues without a silent holder's seal";
     SealNotKept = "seal-not-kept", "a sink confirms a seal but accepts more writes";
     ForkNotCut = "fork-not-cut", "a former holder keeps records beyond its range";
@@ -64,7 +64,7 @@ mutants! {
     ApprovalNotUsedUp = "approval-not-used-up", "a promotion that is done runs again when the scope moved on";
     ApprovalOutlivesLog = "approval-outlives-log-time", "LogTime does not end an approval";
     ApprovalOutlivesWall = "approval-outlives-wall", "the wall clock does not end an approval";
-    OneHumanTwice = "one-human-twice", "one user with two certificates counts twice";
+    OneUserCountsTwice = "one-human-twice", "one user with two certificates counts twice";
     DenialIgnored = "denial-ignored", "a denied promotion stays open";
     GrantWithoutExpiry = "grant-without-expiry", "a lease ends as soon as the cluster's time advances";
 }
@@ -89,7 +89,7 @@ impl Mutant {
     ) {
         let accepted = answer.is_ok();
         match (self, command) {
-            (Self::OpenFrees, Command::OpenSession(open)) if accepted => {
+            (Self::SecondSessionFreesLease, Command::OpenSession(open)) if accepted => {
                 let sibling = |scope: &Scope| {
                     scope.lease.as_ref().is_some_and(|l| l.holder.worker == open.session.worker)
                 };
@@ -99,7 +99,7 @@ impl Mutant {
                     }
                 });
             }
-            (Self::OpenInherits, Command::OpenSession(open)) if accepted => {
+            (Self::SecondSessionInheritsLease, Command::OpenSession(open)) if accepted => {
                 change_scopes(after, |scope| {
                     if let Some(lease) = &mut scope.lease
                         && lease.holder.worker == open.session.worker

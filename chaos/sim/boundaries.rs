@@ -22,7 +22,7 @@ pub use table::BoundarySummary;
 use crate::cluster::{Cluster, region};
 use crate::directed::{holder, other_regions, randomize_leader, wait_until_stable};
 use crate::net::spawn;
-use crate::network::{PERSON, WORKER, region_id_of};
+use crate::network::{USER, WORKER, region_id_of};
 use crate::world::World;
 use crate::{api_client, workload};
 use cryptorun_core::model::plan::Step;
@@ -280,7 +280,7 @@ fn is_under_test(promotion: &Promotion, kind: Kind, to: u64) -> bool {
 /// Acts as the users: repeats the request until it is accepted, and approves it until it runs. If the target's worker
 /// is killed too, also approves the next waiting promotion.
 async fn request_and_approve(world: Arc<World>, boundary: Boundary, to: u64) {
-    let (me, mut count) = (PERSON + to, 0);
+    let (me, mut count) = (USER + to, 0);
     let Some(ana) = api_client::caller(me, "ana") else { return };
     while !world.stopping() {
         tokio::time::sleep(world.random_ms(100, 400)).await;

@@ -5,7 +5,7 @@ use crate::diagnosis::{self, Label};
 use crate::invariants::{Event, Violation, data_complete};
 use crate::nemesis::{self, Nemesis};
 use crate::net::spawn;
-use crate::network::{PERSON, WORKER};
+use crate::network::{USER, WORKER};
 use crate::stories::{self, Story};
 use crate::world::{Theme, World};
 use crate::{api_client, application, boundaries, node, pager, worker, workload};
@@ -362,13 +362,13 @@ impl Cluster {
     /// Initializes the cluster through the API, as an operator would. Returns whether that succeeded.
     async fn initialize(&mut self) -> bool {
         let config = config(&self.world);
-        let Some(root) = api_client::caller(PERSON + 1, "root") else { return false };
+        let Some(root) = api_client::caller(USER + 1, "root") else { return false };
         for _ in 0..10 {
             let (caller, request) =
                 (root.clone(), InitRequest { expect: 3, config: config.clone() });
             let init = move |api: Service| async move { api.init(&caller, request).await };
             let response =
-                api_client::call_api(&self.world, PERSON + 1, 1, Duration::from_secs(30), init);
+                api_client::call_api(&self.world, USER + 1, 1, Duration::from_secs(30), init);
             match response.await {
                 Ok(Ok(_)) => return true,
                 other => self.world.trace(format_args!("founding: {other:?}")),

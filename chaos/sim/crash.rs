@@ -9,14 +9,14 @@
 //! Sockets and other nodes are not involved. Only [`power`] and the tests of the state store use a real file system.
 //! [`component`] defines the interface of a component under test.
 
+pub mod component;
 mod crash_points;
 mod damage;
 mod event_log;
-mod state_store;
 mod node;
-pub mod component;
 pub mod power;
 mod sink;
+mod state_store;
 
 use crate::invariants::Violation;
 use crate::parallel_map;
@@ -56,8 +56,8 @@ impl Report {
         self.messages.truncate(MAX_PRINTED_FAILURES);
     }
 
-    fn count(&mut self, part: &str, kind: &'static str) {
-        *self.points.entry((part.to_owned(), kind)).or_default() += 1;
+    fn count(&mut self, component: &str, kind: &'static str) {
+        *self.points.entry((component.to_owned(), kind)).or_default() += 1;
     }
 
     fn failed(&mut self, what: String) {
@@ -84,13 +84,13 @@ pub fn run(options: CrashOptions, only: Option<&str>) -> Report {
     let mut report = Report::default();
     let wanted = |name: &str| only.is_none_or(|only| name.contains(only));
     if wanted("node") {
-        report.merge(every(&node::ControlNode, options));
+        report.merge(test_component(&node::ControlNode, options));
     }
     if wanted("queue") {
-        report.merge(every(&event_log::WorkerEventLog, options));
+        report.merge(test_component(&event_log::WorkerEventLog, options));
     }
     if wanted("sink") {
-        report.merge(every(&sink::ScopeSink, options));
+        report.merge(test_component(&sink::ScopeSink, options));
     }
     if wanted("machine") {
         report.merge(state_store::test_store_damage());
@@ -98,9 +98,9 @@ pub fn run(options: CrashOptions, only: Option<&str>) -> Report {
     report
 }
 
-fn every<P: Component>(part: &P, options: CrashOptions) -> Report {
-    let mut report = crash_points::test_crashes(part, options);
-    report.merge(damage::test_damage(part, options));
+fn test_component<P: Component>(component: &P, options: CrashOptions) -> Report {
+    let mut report = crash_points::test_crashes(component, options);
+    report.merge(damage::test_damage(component, options));
     report
 }
 
@@ -119,8 +119,8 @@ fn run_cases(count: u64, options: CrashOptions, work: impl Fn(u64, &mut Report) 
 
 thread_local! {
     static PANICS: Cell<u64> = const { Cell::new(0) };
-    static LAST: RefCell<String> = const { RefCell::new(String::new()) };
-    static GUARDED: Cell<bool> = const { Cell::new(false) };
+    static LAST_PANIC: RefCell<String> = const { RefCell::new(String::new()) };
+    static IS_CATCHING: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Installs a hook that counts panics inside [`catch_panics`], including those of tasks, which their runtime would
@@ -130,11 +130,11 @@ pub(crate) fn count_panics() {
     ONCE.call_once(|| {
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            if !GUARDED.get() {
+            if !IS_CATCHING.get() {
                 return previous_hook(info);
             }
             PANICS.set(PANICS.get() + 1);
-            LAST.with_borrow_mut(|last| *last = info.to_string());
+            LAST_PANIC.with_borrow_mut(|last| *last = info.to_string());
         }));
     });
 }
@@ -142,11 +142,11 @@ pub(crate) fn count_panics() {
 /// Runs `work` on this thread, and turns a panic in it or in any of its tasks into an error.
 pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, Violation> {
     let before = PANICS.get();
-    GUARDED.set(true);
+    IS_CATCHING.set(true);
     let done = catch_unwind(AssertUnwindSafe(work));
-    GUARDED.set(false);
+    IS_CATCHING.set(false);
     if PANICS.get() > before {
-        return Err(LAST.with_borrow(|last| format!("panic: {last}")));
+        return Err(LAST_PANIC.with_borrow(|last| format!("panic: {last}")));
     }
     done.map_err(|_| "panic".to_owned())
 }

@@ -240,10 +240,12 @@ fn check_no_false_promotion(world: &World, cluster: &Cluster, label: Label) {
 /// Checks that the reports which a node made without a quorum reach the other nodes' histories after it reconnects.
 pub(crate) fn check_late_reports(world: &World, cluster: &Cluster) {
     let kept = cluster.nodes.iter().map(|(id, remains)| (*id, reports_of(&remains.history)));
-    let kept: BTreeMap<u64, Reports> = kept.collect();
-    let in_vain: usize = kept.values().map(|reports| reports.uncommitted.len()).sum();
-    if in_vain < 10 {
-        world.violation(format!("told_late: {in_vain} reports in a minute without a quorum"));
+    let kept: BTreeMap<u64, HistoryReports> = kept.collect();
+    let uncommitted_count: usize = kept.values().map(|reports| reports.uncommitted.len()).sum();
+    if uncommitted_count < 10 {
+        world.violation(format!(
+            "told_late: {uncommitted_count} reports in a minute without a quorum"
+        ));
     }
     for ((id, own), (other, others)) in kept.iter().flat_map(|a| kept.iter().map(move |b| (a, b))) {
         let missing = own.uncommitted.difference(&others.late).count();
@@ -255,15 +257,15 @@ pub(crate) fn check_late_reports(world: &World, cluster: &Cluster) {
 
 /// The reports in one node's history, identified by the reporter's wall time.
 #[derive(Default)]
-struct Reports {
+struct HistoryReports {
     /// The node's own reports that were not committed.
     uncommitted: BTreeSet<WallTime>,
     /// Other nodes' reports that were delivered late.
     late: BTreeSet<WallTime>,
 }
 
-fn reports_of(disk: &SimDisk) -> Reports {
-    let mut found = Reports::default();
+fn reports_of(disk: &SimDisk) -> HistoryReports {
+    let mut found = HistoryReports::default();
     let history = ReportHistory::open(Arc::new(disk.clone()), u64::MAX);
     let read = history.and_then(|history| {
         let all = (WallTime(0), WallTime(u64::MAX));
@@ -334,7 +336,7 @@ impl fmt::Display for ConfusionMatrix {
             after.sort_unstable();
             let (median, most) = match label {
                 Label::Calm => ("–".to_owned(), "–".to_owned()),
-                _ => (secs(after.get(after.len() / 2)), secs(after.last())),
+                _ => (format_secs(after.get(after.len() / 2)), format_secs(after.last())),
             };
             writeln!(f, "| `{label}` | {runs} | {right} | {others} | {median} | {most} |")?;
         }
@@ -342,6 +344,6 @@ impl fmt::Display for ConfusionMatrix {
     }
 }
 
-fn secs(span: Option<&Duration>) -> String {
+fn format_secs(span: Option<&Duration>) -> String {
     span.map_or("never".to_owned(), |span| format!("{:.0} s", span.as_secs_f64()))
 }

@@ -2,7 +2,7 @@
 
 use crate::api_client;
 use crate::cluster::{Cluster, NODES, region, warm};
-use crate::network::PERSON;
+use crate::network::USER;
 use crate::node::NodeHandle;
 use crate::world::World;
 use cryptorun_core::wire::TransferRequest;
@@ -61,7 +61,7 @@ pub(crate) async fn randomize_leader(world: &World, cluster: &Cluster) {
 
 /// Requests that `leader` transfer leadership to `node`.
 pub(crate) async fn transfer_leadership(world: &World, leader: &NodeHandle, node: u64) {
-    let Some(root) = api_client::caller(PERSON + 1, "root") else { return };
+    let Some(root) = api_client::caller(USER + 1, "root") else { return };
     let to = TransferRequest { to: region(node).to_owned() };
     let result = leader.api.transfer_leader(&root, to).await;
     world.trace(format_args!("{node} is to lead: {:?}", result.is_ok()));

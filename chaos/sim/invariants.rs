@@ -31,7 +31,7 @@ mod vacancies_reported;
 mod visible_once;
 
 use crate::cluster::warm;
-use crate::state_coverage::RareStates;
+use crate::state_coverage::RareStateCounter;
 use crate::tally::Tally;
 use crate::world::Theme;
 use cryptorun_control::log::Committed;
@@ -144,21 +144,21 @@ impl Invariants {
         let mut all = Self { all: Vec::new(), drift_bounded: theme != Theme::Wild };
         all.add::<one_leader::OneLeader>("one_leader", None);
         all.add::<hashes_agree::HashesAgree>("hashes_agree", None);
-        all.add::<answers_kept::AnswersKept>("answers_kept", None);
-        all.add::<carried_out_once::CarriedOutOnce>("carried_out_once", None);
+        all.add::<answers_kept::AcknowledgedCommandsKept>("answers_kept", None);
+        all.add::<carried_out_once::ExecutedOnce>("carried_out_once", None);
         all.add::<reads_fresh::ReadsFresh>("reads_fresh", None);
         all.add::<linearizable::Linearizable>("linearizable", None);
-        all.add::<tokens_grow::TokensGrow>("tokens_grow", None);
-        all.add::<people_agree::PeopleAgree>("people_agree", None);
+        all.add::<tokens_grow::TokensNeverDecrease>("tokens_grow", None);
+        all.add::<people_agree::RequiredApprovals>("people_agree", None);
         all.add::<promotions_end::PromotionsEnd>("promotions_end", None);
         all.add::<audit_chain::AuditChain>("audit_chain", None);
-        all.add::<conservation::Conservation>("conservation", None);
+        all.add::<conservation::ForkRowsConserved>("conservation", None);
         all.add::<pauses_respected::PausesRespected>("pauses_respected", None);
-        all.add::<directives_newest::DirectivesNewest>("directives_newest", None);
-        all.add::<RareStates>("rare_states", Some(&warm()));
+        all.add::<directives_newest::DirectivesNeverRegress>("directives_newest", None);
+        all.add::<RareStateCounter>("rare_states", Some(&warm()));
         if all.drift_bounded {
-            all.add::<deadlines_honest::DeadlinesHonest>("deadlines_honest", None);
-            all.add::<steps_in_time::StepsInTime>("steps_in_time", None);
+            all.add::<deadlines_honest::DeadlinesCountFromSend>("deadlines_honest", None);
+            all.add::<steps_in_time::OverdueStepsEnd>("steps_in_time", None);
             all.add::<vacancies_reported::VacanciesReported>("vacancies_reported", None);
         }
         let application = (!theme.is_directed()).then(crate::application::scope);
@@ -168,7 +168,7 @@ impl Invariants {
             if id.is_application() {
                 all.add::<one_program::OneProgram>("one_program", scope);
             } else {
-                all.add::<visible_once::VisibleOnce>("visible_once", scope);
+                all.add::<visible_once::OneVisibleWriter>("visible_once", scope);
                 all.add::<accepted_in_range::AcceptedInRange>("accepted_in_range", scope);
                 all.add::<fence_holds::FenceHolds>("fence_holds", scope);
                 all.add::<grants_sealed::GrantsSealed>("grants_sealed", scope);
@@ -178,7 +178,7 @@ impl Invariants {
                 all.add::<no_false_failover::NoFalseFailover>("no_false_failover", scope);
             }
             if matches!(theme, Theme::OneLink | Theme::ControlOnly) {
-                all.add::<leases_stay::LeasesStay>("leases_stay", scope);
+                all.add::<leases_stay::HealthyHolderKeepsLease>("leases_stay", scope);
             }
         }
         all

@@ -44,7 +44,7 @@ struct RunArgs {
     #[arg(long, default_value_t = 60)]
     seconds: u64,
     /// Enable the mutant (deliberate bug) with this name
-    #[arg(long, value_parser = mutant)]
+    #[arg(long, value_parser = parse_mutant)]
     mutant: Option<&'static Mutant>,
     /// Inject one fault of this class, as `detect` does
     #[arg(long)]
@@ -88,7 +88,7 @@ struct DirectedArgs {
     #[arg(long)]
     only: Option<String>,
     /// Enable the mutant (deliberate bug) with this name
-    #[arg(long, value_parser = mutant)]
+    #[arg(long, value_parser = parse_mutant)]
     mutant: Option<&'static Mutant>,
     /// Number of parallel runs
     #[arg(long, default_value_t = 2)]
@@ -146,7 +146,7 @@ enum Verb {
         #[arg(long, default_value_t = 1)]
         from: u64,
         #[command(flatten)]
-        setting: RunArgs,
+        run_args: RunArgs,
         /// Run each seed twice and compare the trace hashes
         #[arg(long)]
         twice: bool,
@@ -193,7 +193,7 @@ enum Verb {
     Replay {
         seed: u64,
         #[command(flatten)]
-        setting: RunArgs,
+        run_args: RunArgs,
     },
     /// Print a seed's faults, leaders, grants, promotions and violations
     Explain {
@@ -202,7 +202,7 @@ enum Verb {
         #[arg(long)]
         logs: bool,
         #[command(flatten)]
-        setting: RunArgs,
+        run_args: RunArgs,
     },
     /// Crash each storage component at every disk operation and every byte of the last write, then damage its files
     ///
@@ -275,7 +275,7 @@ enum MutantError {
     NotBuilt(String),
 }
 
-fn mutant(name: &str) -> Result<&'static Mutant, MutantError> {
+fn parse_mutant(name: &str) -> Result<&'static Mutant, MutantError> {
     let known = || mutants::ALL.iter().map(|it| it.name).collect::<Vec<_>>().join(", ");
     match mutants::find_by_name(name) {
         Some(mutant) if mutants::is_built(mutant) => Ok(mutant),
@@ -286,26 +286,31 @@ fn mutant(name: &str) -> Result<&'static Mutant, MutantError> {
 
 fn main() -> ExitCode {
     match Arguments::parse().verb {
-        Verb::Run { seeds, from, setting, twice, jobs, within: time_limit, table } => {
-            runs(from..from + seeds, setting, BatchOptions { jobs, twice, time_limit }, table)
+        Verb::Run { seeds, from, run_args, twice, jobs, within: time_limit, table } => {
+            run_random_seeds(
+                from..from + seeds,
+                run_args,
+                BatchOptions { jobs, twice, time_limit },
+                table,
+            )
         }
         Verb::Detect { seeds, directed } => exit_code(detect(seeds, &directed)),
         Verb::Boundaries { seeds, directed } => exit_code(run_boundaries(seeds, &directed)),
         Verb::Stories { seeds, directed } => exit_code(run_stories(seeds, &directed)),
-        Verb::Replay { seed, setting } => {
-            let outcome = run(seed, setting.options(true));
+        Verb::Replay { seed, run_args } => {
+            let outcome = run(seed, run_args.options(true));
             print!("{}", outcome.trace);
             let (hash, violations) = (outcome.hash, &outcome.violations);
             println!("seed {seed} hash {hash:016x} violations {violations:?}");
             exit_code(violations.is_empty())
         }
-        Verb::Explain { seed, logs, setting } => {
+        Verb::Explain { seed, logs, run_args } => {
             if logs {
                 let level = tracing::Level::DEBUG;
                 let lines = tracing_subscriber::fmt().with_max_level(level).without_time();
                 lines.with_writer(std::io::stderr).with_ansi(false).init();
             }
-            let outcome = run(seed, setting.options(true));
+            let outcome = run(seed, run_args.options(true));
             print!("{}", explain::render_run(&outcome));
             exit_code(outcome.violations.is_empty())
         }
@@ -318,18 +323,18 @@ fn main() -> ExitCode {
         // The child is expected to end with an I/O error.
         Verb::PowerChild { dir, direct } => exit_code(power::child(&dir, direct).is_ok()),
         Verb::Mutants { sample, only, seconds, starts, jobs } => {
-            let chosen = chosen(sample, only.as_deref());
-            if chosen.is_empty() {
+            let select_mutants = select_mutants(sample, only.as_deref());
+            if select_mutants.is_empty() {
                 eprintln!("error: this program has no mutant of that name");
                 return ExitCode::FAILURE;
             }
-            exit_code(run_mutants(&chosen, seconds, usize::from(starts), jobs))
+            exit_code(run_mutants(&select_mutants, seconds, usize::from(starts), jobs))
         }
     }
 }
 
-fn exit_code(good: bool) -> ExitCode {
-    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+fn exit_code(passed: bool) -> ExitCode {
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The minimum share of runs that must be diagnosed correctly.
@@ -432,17 +437,17 @@ impl Progress {
     }
 }
 
-fn runs(
+fn run_random_seeds(
     seeds: std::ops::Range<u64>,
-    setting: RunArgs,
-    pace: BatchOptions,
+    run_args: RunArgs,
+    batch_options: BatchOptions,
     table: bool,
 ) -> ExitCode {
     let begun = Instant::now();
-    let (options, RunArgs { seconds, mutant, .. }) = (setting.options(false), setting);
+    let (options, RunArgs { seconds, mutant, .. }) = (run_args.options(false), run_args);
     let requested = seeds.end - seeds.start;
     let progress = Progress::new(requested);
-    let batch = run_seeds(seeds, pace, options, |outcome: &Outcome| {
+    let batch = run_seeds(seeds, batch_options, options, |outcome: &Outcome| {
         progress.increment();
         if outcome.violations.is_empty() {
             return;
@@ -469,11 +474,11 @@ fn runs(
         figures.join(", ")
     );
     let reached = tally::FAULTS.iter().filter(|(what, _)| tally.get(what) > 0).count();
-    let rare = tally::RARE.iter().filter(|(what, _)| tally.get(what) > 0).count();
+    let rare = tally::RARE_STATES.iter().filter(|(what, _)| tally.get(what) > 0).count();
     println!(
         "{reached} of {} kinds of faults had an effect, {rare} of {} rare states were reached",
         tally::FAULTS.len(),
-        tally::RARE.len()
+        tally::RARE_STATES.len()
     );
     if seeds < requested {
         println!(
@@ -493,7 +498,7 @@ fn runs(
 }
 
 fn print_table(tally: &tally::Tally) {
-    for (title, rows) in [("fault", tally::FAULTS), ("rare state", tally::RARE)] {
+    for (title, rows) in [("fault", tally::FAULTS), ("rare state", tally::RARE_STATES)] {
         println!("| {title} | times | counts when |\n| --- | --- | --- |");
         for (what, when) in rows {
             println!("| `{what}` | {} | {when} |", tally.get(what));
@@ -506,9 +511,9 @@ fn print_table(tally: &tally::Tally) {
 const MIN_CRASH_CASES: u64 = 5_000;
 
 /// Runs the crash tests. Returns whether no case failed and enough cases were tried.
-fn run_crash_tests(extent: crash::CrashOptions, only: Option<&str>) -> bool {
+fn run_crash_tests(crash_options: crash::CrashOptions, only: Option<&str>) -> bool {
     let begun = Instant::now();
-    let report = crash::run(extent, only);
+    let report = crash::run(crash_options, only);
     println!("| part | kind | points |\n| --- | --- | --- |");
     for ((part, kind), count) in &report.points {
         println!("| {part} | {kind} | {count} |");
@@ -523,8 +528,10 @@ fn run_crash_tests(extent: crash::CrashOptions, only: Option<&str>) -> bool {
         report.failed,
         report.refused
     );
-    let enough =
-        total >= MIN_CRASH_CASES || only.is_some() || extent.tear_step > 1 || extent.stride > 1;
+    let enough = total >= MIN_CRASH_CASES
+        || only.is_some()
+        || crash_options.tear_step > 1
+        || crash_options.stride > 1;
     if !enough {
         println!("fewer than {MIN_CRASH_CASES} points: too few to say anything");
     }
@@ -581,33 +588,33 @@ fn run_power_cuts(cuts: u64, seed: u64) -> ExitCode {
     }
 }
 
-fn chosen(sample: Option<usize>, only: Option<&str>) -> Vec<&'static Mutant> {
+fn select_mutants(sample: Option<usize>, only: Option<&str>) -> Vec<&'static Mutant> {
     let built = mutants::ALL.iter().filter(|mutant| mutants::is_built(mutant));
     let all: Vec<&Mutant> =
         built.filter(|mutant| only.is_none_or(|text| mutant.name.contains(text))).collect();
     match sample {
-        Some(few) if few > 0 && few < all.len() => {
-            let soon: Vec<_> = all.into_iter().filter(|mutant| !mutant.slow).collect();
-            (0..few.min(soon.len())).map(|n| soon[n * soon.len() / few]).collect()
+        Some(size) if size > 0 && size < all.len() => {
+            let quick: Vec<_> = all.into_iter().filter(|mutant| !mutant.slow).collect();
+            (0..size.min(quick.len())).map(|n| quick[n * quick.len() / size]).collect()
         }
         _ => all,
     }
 }
 
 /// The number of seeds that it took to catch a mutant, and the check that caught it.
-struct Caught {
+struct MutantDetection {
     seeds: u64,
     by: String,
 }
 
-fn find_mutant(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<Caught> {
+fn find_mutant(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<MutantDetection> {
     let theme = mutant.story.map(Theme::Story);
     let options = Options { seconds, mutant: Some(mutant), theme, ..Options::default() };
     (start..start + MAX_SEEDS_PER_SEARCH).find_map(|seed| {
         let outcome = run(seed, options);
         let first = outcome.violations.first()?;
         let by = first.split(':').next().unwrap_or("?").to_owned();
-        Some(Caught { seeds: seed - start + 1, by })
+        Some(MutantDetection { seeds: seed - start + 1, by })
     })
 }
 
@@ -616,7 +623,7 @@ fn find_mutant(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<Caug
 fn run_mutants(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -> bool {
     let rows = parallel_map(mutants.iter(), jobs, |mutant| {
         let begun = Instant::now();
-        let caught: Vec<Option<Caught>> =
+        let caught: Vec<Option<MutantDetection>> =
             START_SEEDS[..starts].iter().map(|s| find_mutant(mutant, *s, seconds)).collect();
         let seeds = caught.iter().map(|caught| caught.as_ref().map(|c| c.seeds));
         let (seeds, took): (Vec<_>, _) = (seeds.collect(), begun.elapsed());

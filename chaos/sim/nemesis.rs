@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, NODES, warm};
 use crate::directed::other_regions;
 use crate::invariants::Event;
 use crate::net::spawn;
-use crate::network::{PERSON, WORKER, addresses_of};
+use crate::network::{USER, WORKER, addresses_of};
 use crate::worker::WorkerHandle;
 use crate::world::{Theme, World};
 use cryptorun_control::log::Proposal;
@@ -36,7 +36,7 @@ const RESTART_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A scheduled action that ends a fault.
 #[derive(Clone, Copy, Debug)]
-enum Undo {
+enum Recovery {
     /// Starts the node or worker at this address.
     Start(u64),
     Thaw(u64),
@@ -57,24 +57,29 @@ enum Undo {
 
 pub(crate) struct Nemesis {
     world: Arc<World>,
-    timeline: BTreeMap<(Duration, u64), Undo>,
+    timeline: BTreeMap<(Duration, u64), Recovery>,
     next_seq: u64,
-    images: restore::Images,
+    images: restore::DiskImages,
 }
 
 impl Nemesis {
     pub fn new(world: Arc<World>) -> Self {
-        Self { world, timeline: BTreeMap::new(), next_seq: 0, images: restore::Images::default() }
+        Self {
+            world,
+            timeline: BTreeMap::new(),
+            next_seq: 0,
+            images: restore::DiskImages::default(),
+        }
     }
 
-    fn schedule(&mut self, after: Duration, undo: Undo) {
+    fn schedule(&mut self, after: Duration, recovery: Recovery) {
         self.next_seq += 1;
-        self.timeline.insert((self.world.now() + after, self.next_seq), undo);
+        self.timeline.insert((self.world.now() + after, self.next_seq), recovery);
     }
 
-    /// Schedules `undo` after a random delay of `from_ms..to_ms`.
-    fn schedule_in(&mut self, from_ms: u64, to_ms: u64, undo: Undo) {
-        self.schedule(self.world.random_ms(from_ms, to_ms), undo);
+    /// Schedules `recovery` after a random delay of `from_ms..to_ms`.
+    fn schedule_in(&mut self, from_ms: u64, to_ms: u64, recovery: Recovery) {
+        self.schedule(self.world.random_ms(from_ms, to_ms), recovery);
     }
 
     /// Waits for a random time while running the recoveries that fall due, then injects the next fault.
@@ -85,12 +90,12 @@ impl Nemesis {
             let wake = due.map_or(until, |at| at.min(until));
             tokio::time::sleep(wake.saturating_sub(self.world.now())).await;
             for address in cluster.reap() {
-                self.schedule_in(100, 3000, Undo::Start(address));
+                self.schedule_in(100, 3000, Recovery::Start(address));
             }
             match self.timeline.first_entry() {
                 Some(first) if first.key().0 <= self.world.now() => {
-                    let undo = first.remove();
-                    self.undo(cluster, undo).await;
+                    let recovery = first.remove();
+                    self.recover(cluster, recovery).await;
                 }
                 _ if self.world.now() >= until => break,
                 _ => {}
@@ -102,55 +107,55 @@ impl Nemesis {
         self.inject_fault(cluster).await;
     }
 
-    async fn undo(&mut self, cluster: &mut Cluster, undo: Undo) {
+    async fn recover(&mut self, cluster: &mut Cluster, recovery: Recovery) {
         let world = self.world.clone();
-        match undo {
-            Undo::Start(address) => {
+        match recovery {
+            Recovery::Start(address) => {
                 if !cluster.start(address).await {
-                    self.schedule(RESTART_RETRY_DELAY, undo);
+                    self.schedule(RESTART_RETRY_DELAY, recovery);
                 }
             }
-            Undo::Thaw(address) => world.thaw(address),
-            Undo::Reconnect(label) => {
+            Recovery::Thaw(address) => world.thaw(address),
+            Recovery::Reconnect(label) => {
                 world.trace(format_args!("mend {label}"));
                 world.reconnect(label);
             }
-            Undo::Network => {
+            Recovery::Network => {
                 world.trace(format_args!("the network is quiet"));
                 let mut state = world.state();
                 let cut = std::mem::take(&mut state.network.cut);
                 state.network.heal();
                 state.network.cut = cut;
             }
-            Undo::Disk(address, full) => {
+            Recovery::Disk(address, full) => {
                 if full.is_some_and(|from| cluster.disk(address).changes() > from) {
                     world.tally("disk_full");
                 }
                 heal_disk(cluster, address);
             }
-            Undo::ReconnectVenue(region_id) => {
+            Recovery::ReconnectVenue(region_id) => {
                 world.state().venue.disconnected_regions.remove(&region_id);
             }
-            Undo::Streams => world.state().venue.are_streams_silent = false,
-            Undo::History => world.state().venue.is_history_down = false,
-            Undo::Symbols(region_id) => {
+            Recovery::Streams => world.state().venue.are_streams_silent = false,
+            Recovery::History => world.state().venue.is_history_down = false,
+            Recovery::Symbols(region_id) => {
                 world.trace(format_args!("w{region_id} is configured with all symbols"));
                 if let Some(host) = cluster.workers.get_mut(&region_id) {
                     host.omitted.clear();
                 }
                 cluster.crash_worker(region_id, Keep::Everything);
-                self.schedule(Duration::ZERO, Undo::Start(WORKER + region_id));
+                self.schedule(Duration::ZERO, Recovery::Start(WORKER + region_id));
             }
-            Undo::WallClock(address) => cluster.clock(address).set_wall(0),
-            Undo::ClockRate(address) => cluster.clock(address).set_rate(0),
-            Undo::FlapOn(a, b, left) => {
+            Recovery::WallClock(address) => cluster.clock(address).set_wall(0),
+            Recovery::ClockRate(address) => cluster.clock(address).set_rate(0),
+            Recovery::FlapOn(a, b, left) => {
                 world.cut_link(a, b, "flapping_link");
-                self.schedule_in(100, 900, Undo::FlapOff(a, b, left));
+                self.schedule_in(100, 900, Recovery::FlapOff(a, b, left));
             }
-            Undo::FlapOff(a, b, left) => {
+            Recovery::FlapOff(a, b, left) => {
                 world.reconnect("flapping_link");
                 if left > 0 {
-                    self.schedule_in(100, 900, Undo::FlapOn(a, b, left - 1));
+                    self.schedule_in(100, 900, Recovery::FlapOn(a, b, left - 1));
                 } else {
                     world.tally("flapping");
                 }
@@ -161,9 +166,9 @@ impl Nemesis {
     /// Ends all faults: restarts processes, and restores the network, disks and clocks.
     pub async fn heal(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
-        for undo in std::mem::take(&mut self.timeline).into_values() {
-            if matches!(undo, Undo::Thaw(_) | Undo::Symbols(_)) {
-                self.undo(cluster, undo).await;
+        for recovery in std::mem::take(&mut self.timeline).into_values() {
+            if matches!(recovery, Recovery::Thaw(_) | Recovery::Symbols(_)) {
+                self.recover(cluster, recovery).await;
             }
         }
         {
@@ -256,7 +261,7 @@ impl Nemesis {
             for id in &up {
                 cluster.crash_node(*id, self.random_keep());
                 // The nodes restart in random order.
-                self.schedule_in(100, 4000, Undo::Start(*id));
+                self.schedule_in(100, 4000, Recovery::Start(*id));
             }
             world.tally("crash_all");
             return;
@@ -284,7 +289,7 @@ impl Nemesis {
                 world.tally("crash_again");
             }
         }
-        self.schedule_in(200, if quiet { 2500 } else { 9000 }, Undo::Start(id));
+        self.schedule_in(200, if quiet { 2500 } else { 9000 }, Recovery::Start(id));
     }
 
     /// Stops a node gracefully, as on SIGTERM: it transfers leadership first.
@@ -298,7 +303,7 @@ impl Nemesis {
             world.tally("node_stopped");
         }
         cluster.crash_node(id, Keep::Everything);
-        self.schedule_in(100, 3000, Undo::Start(id));
+        self.schedule_in(100, 3000, Recovery::Start(id));
     }
 
     async fn crash_worker(&mut self, cluster: &mut Cluster) {
@@ -322,14 +327,14 @@ impl Nemesis {
             cluster.crash_worker(region_id, self.random_keep());
         }
         let (from_ms, to_ms) = *world.pick(&[(50, 1500), (2000, 15_000)]);
-        self.schedule_in(from_ms, to_ms, Undo::Start(WORKER + region_id));
+        self.schedule_in(from_ms, to_ms, Recovery::Start(WORKER + region_id));
     }
 
     /// Partitions a worker from the other workers but not from the nodes, so that it falls behind and no lease moves.
     fn cut_data(&mut self, region_id: u64) {
         self.world.trace(format_args!("cut data_cut at {region_id}"));
         self.world.cut_data_path(region_id, "data_cut");
-        self.schedule_in(2000, 18_000, Undo::Reconnect("data_cut"));
+        self.schedule_in(2000, 18_000, Recovery::Reconnect("data_cut"));
     }
 
     /// Makes the holder's region appear lost to all others, while its worker keeps renewing through the other nodes.
@@ -338,10 +343,10 @@ impl Nemesis {
         let region_id = self.holder().unwrap_or(1 + world.random_below(3));
         world.trace(format_args!("cut hidden at {region_id}"));
         let others = other_regions(region_id).into_iter().flat_map(addresses_of);
-        let others: Vec<u64> = others.chain([WORKER + region_id, PERSON + region_id]).collect();
+        let others: Vec<u64> = others.chain([WORKER + region_id, USER + region_id]).collect();
         world.cut(&[region_id], &others, "hidden_region");
         world.cut_data_path(region_id, "hidden_region");
-        self.schedule_in(8000, 20_000, Undo::Reconnect("hidden_region"));
+        self.schedule_in(8000, 20_000, Recovery::Reconnect("hidden_region"));
     }
 
     /// Partitions the holder from all nodes and workers, so that it writes alone until its deadline, then reconnects it
@@ -358,9 +363,9 @@ impl Nemesis {
         world.cut(&[WORKER + first], &[WORKER + second], "left_behind");
         world.cut_data_path(region_id, "left_alone");
         let found = world.random_ms(12_000, 20_000);
-        self.schedule(found, Undo::Reconnect("left_alone"));
+        self.schedule(found, Recovery::Reconnect("left_alone"));
         let back = found + world.random_ms(3000, 12_000);
-        self.schedule(back, Undo::Reconnect("left_behind"));
+        self.schedule(back, Recovery::Reconnect("left_behind"));
     }
 
     async fn lose_region(&mut self, cluster: &mut Cluster) {
@@ -380,8 +385,8 @@ impl Nemesis {
         world.tally("region_lost");
         cluster.crash_node(region_id, keep);
         cluster.crash_worker(region_id, other);
-        self.schedule_in(8000, 25_000, Undo::Start(region_id));
-        self.schedule_in(8000, 25_000, Undo::Start(WORKER + region_id));
+        self.schedule_in(8000, 25_000, Recovery::Start(region_id));
+        self.schedule_in(8000, 25_000, Recovery::Start(WORKER + region_id));
     }
 
     /// Returns the region whose worker believes that it holds the warm scope.
@@ -407,7 +412,7 @@ impl Nemesis {
             true => world.cut_link(from, to, label),
             false => world.cut_one_way(from, to, label),
         }
-        self.schedule_in(1000, 15_000, Undo::Reconnect(label));
+        self.schedule_in(1000, 15_000, Recovery::Reconnect(label));
     }
 
     fn random_partition(&mut self) {
@@ -420,10 +425,10 @@ impl Nemesis {
             0..4 => return self.cut_link(false),
             4..6 => ("region_cut", addresses_of(a).to_vec(), far),
             6 => return self.cut_data(a),
-            7 => ("node_cut", vec![a], [far, vec![WORKER + a, PERSON + a]].concat()),
+            7 => ("node_cut", vec![a], [far, vec![WORKER + a, USER + a]].concat()),
             8 => ("control_cut", vec![WORKER + a], NODES.to_vec()),
             _ => {
-                let flap = Undo::FlapOn(a, *world.pick(&others), 3 + world.random_below(4));
+                let flap = Recovery::FlapOn(a, *world.pick(&others), 3 + world.random_below(4));
                 return self.schedule(Duration::ZERO, flap);
             }
         };
@@ -431,7 +436,7 @@ impl Nemesis {
         world.cut(&from, &to, label);
         let (from_ms, to_ms) =
             if world.random_below(3) == 0 { (8000, 25_000) } else { (300, 8000) };
-        self.schedule_in(from_ms, to_ms, Undo::Reconnect(label));
+        self.schedule_in(from_ms, to_ms, Recovery::Reconnect(label));
     }
 
     fn degrade_network(&mut self) {
@@ -462,7 +467,7 @@ impl Nemesis {
                 ),
             );
         }
-        self.schedule_in(1000, 9000, Undo::Network);
+        self.schedule_in(1000, 9000, Recovery::Network);
     }
 
     fn inject_disk_fault(&mut self, cluster: &mut Cluster) {
@@ -503,7 +508,7 @@ impl Nemesis {
         let span = self.world.random_ms(300, 4000);
         self.world.emit(&Event::DiskFails { address });
         cluster.faulty_disks.insert(address);
-        self.schedule(span, Undo::Disk(address, full));
+        self.schedule(span, Recovery::Disk(address, full));
     }
 
     /// Freezes a process, often for about the duration of a lease.
@@ -523,7 +528,7 @@ impl Nemesis {
             return;
         }
         world.trace(format_args!("{address} stands still for {span:?}"));
-        self.schedule(span, Undo::Thaw(address));
+        self.schedule(span, Recovery::Thaw(address));
     }
 
     fn shift_clock(&mut self, cluster: &mut Cluster) {
@@ -538,7 +543,7 @@ impl Nemesis {
                 world.trace(format_args!("wall clock of {address} by {by} ms"));
                 world.tally("wall_step");
                 clock.step_wall(by);
-                self.schedule_in(500, 8000, Undo::WallClock(address));
+                self.schedule_in(500, 8000, Recovery::WallClock(address));
             }
             1 | 2 => {
                 let rate = i64::try_from(world.random_below(2 * MAX_DRIFT_PPM)).unwrap_or(0);
@@ -552,7 +557,7 @@ impl Nemesis {
                 world.trace(format_args!("clock of {address} WILD at {rate} ppm"));
                 world.tally("clock_wild");
                 clock.set_rate(rate);
-                self.schedule_in(2000, 30_000, Undo::ClockRate(address));
+                self.schedule_in(2000, 30_000, Recovery::ClockRate(address));
             }
         }
     }
@@ -564,7 +569,7 @@ impl Nemesis {
         world.trace(format_args!("transfer to {to}"));
         let task_world = world.clone();
         spawn(&world, async move {
-            let Some(root) = api_client::caller(PERSON + 1, "root") else { return };
+            let Some(root) = api_client::caller(USER + 1, "root") else { return };
             let moved = leader.api.transfer_leader(&root, TransferRequest { to }).await;
             if moved.is_ok() {
                 task_world.tally("transfer");
@@ -576,7 +581,7 @@ impl Nemesis {
         let region_id = 1 + self.world.random_below(3);
         self.world.trace(format_args!("region {region_id} hears nothing from the venue"));
         self.world.state().venue.disconnected_regions.insert(region_id);
-        self.schedule_in(2000, 12_000, Undo::ReconnectVenue(region_id));
+        self.schedule_in(2000, 12_000, Recovery::ReconnectVenue(region_id));
     }
 
     /// Proposes grants prematurely, as a faulty controller would. The state machine must reject them in `apply`.

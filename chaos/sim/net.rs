@@ -4,7 +4,7 @@
 //! arrival. A frozen process neither sends nor receives until it is thawed.
 
 use crate::invariants::durable_at_send;
-use crate::network::{APPLICATION, PERSON, WORKER, region_id_of};
+use crate::network::{APPLICATION, USER, WORKER, region_id_of};
 use crate::spawn::SimSpawn;
 use crate::world::World;
 use async_trait::async_trait;
@@ -40,8 +40,8 @@ pub(crate) struct SimPeers {
 pub(crate) fn identity(address: u64, name: &str) -> SpiffeId {
     let class = match address {
         0..WORKER => Class::Node,
-        WORKER..PERSON => Class::Worker,
-        PERSON..APPLICATION => Class::Person,
+        WORKER..USER => Class::Worker,
+        USER..APPLICATION => Class::Person,
         _ => Class::Service,
     };
     SpiffeId {
@@ -168,10 +168,10 @@ impl InFlightCall {
         if !world.is_alive(me, lifetime_id) || !world.transmit(me, to, false).await {
             return None;
         }
-        let (service, target_life) = world.service(to)?;
+        let (service, target_lifetime) = world.service(to)?;
         world.trace(format_args!("call {me}>{to} kind {kind} {} bytes", body.len()));
         let answer = service.call(&peer(me), kind, body).await;
-        if !world.is_alive(to, target_life) {
+        if !world.is_alive(to, target_lifetime) {
             return None;
         }
         if let (0..WORKER, lane::VOTE, Ok(bytes)) = (to, kind, &answer)
@@ -222,15 +222,23 @@ impl Peers for SimPeers {
 
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let Some(to) = self.address_of(to, kind) else { return Err(CallError::Unreachable) };
-        let (service, target_life) = self.world.service(to).ok_or(CallError::Unreachable)?;
+        let (service, target_lifetime) = self.world.service(to).ok_or(CallError::Unreachable)?;
         if !self.world.is_alive(self.address, self.lifetime_id) {
             return Err(CallError::Unreachable);
         }
         let (near, near_far) = Duplex::pair(STREAM_BOUND);
         let (far_near, far) = Duplex::pair(STREAM_BOUND);
         let (me, mine) = (self.address, self.lifetime_id);
-        let there = Link { world: self.world.clone(), from: (me, mine), to: (to, target_life) };
-        let back = Link { world: self.world.clone(), from: (to, target_life), to: (me, mine) };
+        let there = StreamDirection {
+            world: self.world.clone(),
+            from: (me, mine),
+            to: (to, target_lifetime),
+        };
+        let back = StreamDirection {
+            world: self.world.clone(),
+            from: (to, target_lifetime),
+            to: (me, mine),
+        };
         spawn(&self.world, there.forward(near_far.rx, far_near.tx, false));
         spawn(&self.world, back.forward(far_near.rx, near_far.tx, true));
         let serve = async move { service.stream(&peer(me), kind, far).await };
@@ -245,13 +253,13 @@ impl Peers for SimPeers {
 }
 
 /// One direction of a stream. `from` and `to` are each an address and a lifetime id.
-struct Link {
+struct StreamDirection {
     world: Arc<World>,
     from: (u64, u64),
     to: (u64, u64),
 }
 
-impl Link {
+impl StreamDirection {
     /// Forwards messages in order, with several in flight at a time. A lost message ends the stream.
     async fn forward(self, mut rx: mpsc::Receiver<Bytes>, tx: mpsc::Sender<Bytes>, answers: bool) {
         let (on_the_way, mut arriving) = mpsc::channel::<(tokio::time::Instant, Bytes)>(1024);

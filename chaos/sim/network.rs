@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The offset from a region's id to its worker's address.
 pub(crate) const WORKER: u64 = 100;
 /// The offset from a region's id to its users' address.
-pub(crate) const PERSON: u64 = 200;
+pub(crate) const USER: u64 = 200;
 /// The offset from a region's id to the address of its candidate for the application scope.
 pub(crate) const APPLICATION: u64 = 300;
 
@@ -19,8 +19,8 @@ pub(crate) fn region_id_of(address: u64) -> u64 {
 }
 
 /// Returns every address in a region.
-pub(crate) fn addresses_of(place: u64) -> [u64; 4] {
-    [place, WORKER + place, PERSON + place, APPLICATION + place]
+pub(crate) fn addresses_of(region_id: u64) -> [u64; 4] {
+    [region_id, WORKER + region_id, USER + region_id, APPLICATION + region_id]
 }
 
 /// The state of all links.

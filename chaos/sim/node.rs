@@ -82,7 +82,7 @@ pub(crate) fn settings(id: u64) -> RaftSettings {
 }
 
 /// Returns the number of batches that a node would remember of a peer's log after a power cut.
-pub(crate) fn remembered(id: u64, host: &NodeHost, peer: u64) -> u64 {
+pub(crate) fn remembered_peer_batches(id: u64, host: &NodeHost, peer: u64) -> u64 {
     let settings = settings(id);
     let driver = WriterMode::Task {
         spawn: Arc::new(SimSpawn(Arc::default())),

@@ -16,23 +16,23 @@ use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
-pub struct RareStates {
+pub struct RareStateCounter {
     seen: Vec<&'static str>,
     lease: Option<Lease>,
     lease_expired: bool,
     granted: Token,
     paused: bool,
-    regrants_under_way: bool,
+    is_regrant_reserved: bool,
     ended: BTreeSet<PromotionId>,
-    known: BTreeSet<PromotionId>,
+    seen_promotions: BTreeSet<PromotionId>,
     leaders_by_promotion: BTreeMap<PromotionId, BTreeSet<(u64, u64)>>,
-    keys: BTreeSet<RequestKey>,
+    request_keys: BTreeSet<RequestKey>,
     leader: (u64, u64),
     forks: BTreeMap<u64, usize>,
     last_merge_id: u64,
 }
 
-impl Invariant for RareStates {
+impl Invariant for RareStateCounter {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
             Event::Applied { seen, is_first: true, .. } => {
@@ -45,8 +45,8 @@ impl Invariant for RareStates {
                 }
             }
             Event::Sink { worker, view, .. } => {
-                let known = self.forks.insert(*worker, view.forks.len()).unwrap_or(0);
-                if view.forks.len() > known {
+                let before = self.forks.insert(*worker, view.forks.len()).unwrap_or(0);
+                if view.forks.len() > before {
                     self.seen.push("fork_kept");
                     if view.forks.iter().any(Fork::is_isolated) {
                         self.seen.push("written_apart");
@@ -60,7 +60,7 @@ impl Invariant for RareStates {
     }
 }
 
-impl RareStates {
+impl RareStateCounter {
     fn observe_leader(&mut self, by: (u64, u64)) {
         if self.leader != by {
             if self.leader.0 > 0 {
@@ -75,7 +75,7 @@ impl RareStates {
 
     fn observe_command(&mut self, entry: &Entry, machine: &Machine, by: (u64, u64)) {
         if let Some(key) = &entry.request
-            && !self.keys.insert(key.clone())
+            && !self.request_keys.insert(key.clone())
         {
             self.seen.push("key_answered_again");
         }
@@ -161,7 +161,7 @@ impl RareStates {
             });
         }
         let regrant = scope.reservation.as_ref().is_some_and(|r| r.promotion.is_none());
-        if std::mem::replace(&mut self.regrants_under_way, regrant)
+        if std::mem::replace(&mut self.is_regrant_reserved, regrant)
             && !regrant
             && matches!(entry.command, Command::Rollback(_))
         {
@@ -181,7 +181,7 @@ impl RareStates {
 
     fn observe_promotions(&mut self, machine: &Machine) {
         for (id, promotion) in machine.promotions().iter().rev() {
-            if self.known.insert(*id) {
+            if self.seen_promotions.insert(*id) {
                 self.seen.push("promotions");
             }
             if let State::Ended(outcome) = &promotion.state

@@ -24,7 +24,7 @@ pub use table::StorySummary;
 use crate::api_client;
 use crate::cluster::{Cluster, region, warm};
 use crate::directed::{UnknownName, find_by_name, holder, randomize_leader, wait_until_stable};
-use crate::network::PERSON;
+use crate::network::USER;
 use crate::worker::WorkerHandle;
 use crate::workload::{self, CallOutcome, UserCall};
 use crate::world::World;
@@ -242,14 +242,14 @@ impl Run<'_> {
                 return true;
             }
             if self.world.now() >= end {
-                let standing = self.query_leader(|machine| {
+                let scope_state = self.query_leader(|machine| {
                     let scope = machine.scopes().get(&warm());
                     let state =
                         scope.map(|s| (s.phase.clone(), s.assigned.clone(), s.lease.clone()));
                     let open = machine.promotions().values().filter(|p| p.is_open());
                     format!("{state:?} {:?}", open.map(|p| (p.id, &p.state)).collect::<Vec<_>>())
                 });
-                self.fail(format_args!("not within {max:?}: {what}: {standing:?}"));
+                self.fail(format_args!("not within {max:?}: {what}: {scope_state:?}"));
                 return false;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -322,7 +322,7 @@ impl Run<'_> {
 
     /// Approves a promotion as `user`, from the given region.
     async fn approve_as(&self, region_id: u64, user: &str, promotion: &Promotion) {
-        workload::approve_as(self.world, PERSON + region_id, promotion.id, user, "story").await;
+        workload::approve_as(self.world, USER + region_id, promotion.id, user, "story").await;
     }
 
     /// Approves a promotion as ana and as ben, unless they have already done so.
@@ -336,7 +336,7 @@ impl Run<'_> {
 
     /// Requests a promotion to region `to` as `user`, from the given region.
     async fn request_promotion(&self, region_id: u64, user: &str, kind: Kind, to: u64) {
-        let me = PERSON + region_id;
+        let me = USER + region_id;
         let Some(caller) = api_client::caller(me, user) else { return };
         let request = workload::request_for(Some(kind), region(to));
         let key = format!("story-{}", self.world.random_u64());
@@ -345,12 +345,12 @@ impl Run<'_> {
 
     /// Requests a rule change as `user`, and approves it as ben. Records a violation and returns `None` if either call
     /// fails.
-    async fn change_rule<A, F>(&self, region_id: u64, user: &str, what: A) -> Option<RuleId>
+    async fn change_rule<A, F>(&self, region_id: u64, user: &str, call: A) -> Option<RuleId>
     where
         A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
         F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
     {
-        let Outcome::Rule { id, .. } = self.call_as(region_id, user, what).await?.outcome else {
+        let Outcome::Rule { id, .. } = self.call_as(region_id, user, call).await?.outcome else {
             self.fail("what was asked for is no rule change");
             return None;
         };
@@ -362,14 +362,14 @@ impl Run<'_> {
 
     /// Calls the API as `user`, with retries. Records a violation and returns `None` if the call is rejected or its
     /// outcome is unknown.
-    async fn call_as<A, F>(&self, region_id: u64, user: &str, what: A) -> Option<Accepted>
+    async fn call_as<A, F>(&self, region_id: u64, user: &str, call: A) -> Option<Accepted>
     where
         A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
         F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
     {
-        let (address, key) = (PERSON + region_id, format!("story-{}", self.world.random_u64()));
+        let (address, key) = (USER + region_id, format!("story-{}", self.world.random_u64()));
         let caller = api_client::caller(address, user)?;
-        match UserCall::new(self.world, address, &caller, key).send(6, what).await {
+        match UserCall::new(self.world, address, &caller, key).send(6, call).await {
             CallOutcome::Done(accepted) => return Some(accepted),
             CallOutcome::Rejected(error) => self.fail(format_args!("{user} is refused: {error}")),
             CallOutcome::Unknown => self.fail(format_args!("{user} gets no answer")),

@@ -2,7 +2,7 @@
 //!
 //! A fault counts only if it has an effect, such as a dropped message, a lost write or a delayed sync. A rare state
 //! counts when it is observed in the log or at a sink. A large batch of seeds fails unless it reaches every entry of
-//! [`FAULTS`] and [`RARE`].
+//! [`FAULTS`] and [`RARE_STATES`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,7 +73,7 @@ pub const FAULTS: &[(&str, &str)] = &[
 ];
 
 /// The rare states in which bugs are likely, each with its description.
-pub const RARE: &[(&str, &str)] = &[
+pub const RARE_STATES: &[(&str, &str)] = &[
     ("grant_first", "a scope's first grant"),
     ("grant_after_run_out", "a grant after a lease had expired"),
     ("regrant", "the assigned region was granted anew"),
@@ -169,7 +169,7 @@ impl Tally {
 
     /// Returns the kinds of faults and the rare states that were never reached.
     pub fn missing(&self) -> Vec<&'static str> {
-        let all = FAULTS.iter().chain(RARE).map(|(name, _)| *name);
+        let all = FAULTS.iter().chain(RARE_STATES).map(|(name, _)| *name);
         all.filter(|name| self.get(name) == 0).collect()
     }
 }

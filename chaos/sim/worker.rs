@@ -103,18 +103,18 @@ fn owner(address: u64) -> Owner {
 /// Starts a worker from its surviving state, or returns the reason that it cannot start.
 pub(crate) fn start(
     world: &Arc<World>,
-    place: u64,
+    region_id: u64,
     host: &mut WorkerHost,
 ) -> Result<(), Violation> {
-    let (address, lifetime_id) = (WORKER + place, world.next_lifetime_id());
+    let (address, lifetime_id) = (WORKER + region_id, world.next_lifetime_id());
     host.disk = host.disk.restarted();
     host.disk.set_clock(host.clock.clone());
     let tasks = Arc::new(TaskGroup::default());
     let disk = mutants::disk(Arc::new(host.disk.clone()), DiskOwner::Worker);
     let platform = world.platform(&host.clock, &tasks, disk);
-    world.trace(format_args!("w{place} starts, life {lifetime_id}"));
+    world.trace(format_args!("w{region_id} starts, life {lifetime_id}"));
     let environment = environment(world, &platform, (address, lifetime_id), host.disks_lost);
-    let opened = Worker::open(&settings(world, place, host)?, &platform, environment);
+    let opened = Worker::open(&settings(world, region_id, host)?, &platform, environment);
     let mut worker = opened.map_err(|error| {
         tasks.abort_all();
         error_chain(&error)
@@ -164,7 +164,7 @@ pub(crate) fn start(
     Ok(())
 }
 
-fn settings(world: &World, place: u64, host: &WorkerHost) -> Result<WorkerSettings, Violation> {
+fn settings(world: &World, region_id: u64, host: &WorkerHost) -> Result<WorkerSettings, Violation> {
     let scope = |id: &ScopeId| {
         let mut sources = market::sources();
         sources.retain(|source| !host.omitted.contains(&(id.clone(), source.clone())));
@@ -175,7 +175,7 @@ fn settings(world: &World, place: u64, host: &WorkerHost) -> Result<WorkerSettin
         }
     };
     let scopes = world.scopes.iter().map(scope).collect::<Vec<_>>().join(", ");
-    let text = format!("region: {}\nscopes: {{{scopes}}}{SETTINGS}", region(place));
+    let text = format!("region: {}\nscopes: {{{scopes}}}{SETTINGS}", region(region_id));
     read_worker_text("worker.yaml", &text).map_err(|problems| problems.to_string())
 }
 
@@ -201,7 +201,7 @@ fn environment(
         let found = (1..).zip(REGIONS).find(|(_, name)| region.as_deref() == Some(name));
         let mut ends = lock(&ends);
         match found {
-            Some((place, _)) => ends.insert(number, WORKER + place),
+            Some((region_id, _)) => ends.insert(number, WORKER + region_id),
             None => ends.remove(&number),
         };
     };

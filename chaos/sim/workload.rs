@@ -7,7 +7,7 @@ use crate::api_client::{self, RequestError, call_api};
 use crate::cluster::{APPROVERS, REGIONS, REGISTERS, warm};
 use crate::invariants::Event;
 use crate::net::spawn;
-use crate::network::{PERSON, region_id_of};
+use crate::network::{USER, region_id_of};
 use crate::world::{Theme, World};
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::ApiError;
@@ -33,12 +33,12 @@ const REGISTER_PAUSE_MS: u64 = 3_600_000;
 pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     let mut tasks = Vec::new();
     for n in 1..=3 {
-        tasks.push(spawn(world, run_register_client(world.clone(), PERSON + n)));
+        tasks.push(spawn(world, run_register_client(world.clone(), USER + n)));
     }
     let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
     if !quiet {
-        tasks.push(spawn(world, run_operator(world.clone(), PERSON + 1)));
-        tasks.push(spawn(world, run_operator(world.clone(), PERSON + 2)));
+        tasks.push(spawn(world, run_operator(world.clone(), USER + 1)));
+        tasks.push(spawn(world, run_operator(world.clone(), USER + 2)));
     }
     tasks
 }
@@ -55,7 +55,7 @@ async fn call_with_retries<T, A, F>(
     world: &Arc<World>,
     from: u64,
     tries: u32,
-    what: A,
+    call: A,
 ) -> CallOutcome<T>
 where
     T: Send + 'static,
@@ -68,7 +68,7 @@ where
         if attempt > 0 && unknown {
             world.tally("asked_twice");
         }
-        match call_api(world, from, target, RESPONSE_TIMEOUT, what.clone()).await {
+        match call_api(world, from, target, RESPONSE_TIMEOUT, call.clone()).await {
             Ok(Ok(done)) => return CallOutcome::Done(done),
             Ok(Err(ApiError::NotLeader { node, .. })) => {
                 target = node;
@@ -367,7 +367,7 @@ pub(crate) async fn promotions(
 
 /// Approves or denies the open promotions and ends any pause after healing, so that the cluster can converge by itself.
 pub(crate) async fn resolve_open_requests(world: &Arc<World>) {
-    let address = PERSON + 1;
+    let address = USER + 1;
     let Some(ana) = api_client::caller(address, "ana") else { return };
     let mut quiet = 0;
     for round in 0..60 {

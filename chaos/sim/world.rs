@@ -311,8 +311,8 @@ impl World {
     }
 
     /// Increments a coverage counter.
-    pub fn tally(&self, what: &'static str) {
-        self.state().outcome.tally.add(what, 1);
+    pub fn tally(&self, counter: &'static str) {
+        self.state().outcome.tally.add(counter, 1);
     }
 
     pub fn violation(&self, text: String) {

@@ -67,7 +67,7 @@ pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let lab = cluster::start_full_lab(options.place.lab("growth")).await?;
+    let lab = cluster::start_full_lab(options.lab_args.lab("growth")).await?;
     let measured = measure(&lab, options, &wanted).await;
     lab.stop().await;
     measured

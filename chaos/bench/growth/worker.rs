@@ -36,7 +36,7 @@ pub struct CandleMetrics {
     memory_mib: f64,
     first_write_ms: f64,
     digest_ms: f64,
-    write_beside_ms: f64,
+    concurrent_write_ms: f64,
 }
 
 type MetricGetter = fn(&CandleMetrics) -> f64;
@@ -45,7 +45,7 @@ const ROWS: [RowSpec<MetricGetter>; 5] = [
     ("a worker opens its candles, ms", AllowedGrowth::Constant, |f| f.start_ms),
     ("memory of a worker that has opened them, MiB", AllowedGrowth::Constant, |f| f.memory_mib),
     ("a new holder's first candles, ms", AllowedGrowth::Constant, |f| f.first_write_ms),
-    ("a write while a digest is read, ms", AllowedGrowth::Constant, |f| f.write_beside_ms),
+    ("a write while a digest is read, ms", AllowedGrowth::Constant, |f| f.concurrent_write_ms),
     ("`warm digest`, ms", AllowedGrowth::Linear, |f| f.digest_ms),
 ];
 
@@ -92,7 +92,7 @@ async fn measure(
 }
 
 pub(super) fn empty_folder(options: &Options, name: &str) -> Result<PathBuf, BenchError> {
-    let folder = options.place.data.join(name);
+    let folder = options.lab_args.data.join(name);
     drop(std::fs::remove_dir_all(&folder)); // Left over from an earlier run, if any.
     std::fs::create_dir_all(&folder).context("the folder")?;
     Ok(folder)
@@ -159,9 +159,9 @@ pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BoxError> {
         }
         Ok::<_, BoxError>(slowest)
     };
-    let (digest_ms, write_beside_ms) = tokio::try_join!(digest, concurrent_writes)?;
+    let (digest_ms, concurrent_write_ms) = tokio::try_join!(digest, concurrent_writes)?;
     sink.close().await?;
-    Ok(CandleMetrics { start_ms, memory_mib, first_write_ms, digest_ms, write_beside_ms })
+    Ok(CandleMetrics { start_ms, memory_mib, first_write_ms, digest_ms, concurrent_write_ms })
 }
 
 /// Number of final minutes written as one batch each, as a holder would: half a day, which is more than a log keeps in
@@ -177,11 +177,11 @@ async fn fill(folder: &Path, size: HistorySize) -> Result<(), BoxError> {
     grant(&sink, token).await?;
     write(&sink, token, BatchKind::EpochStart, Vec::new()).await?;
     let minutes = size.days as u64 * 24 * 60;
-    let apart = minutes.saturating_sub(UNBATCHED_MINUTES);
+    let batched_minutes = minutes.saturating_sub(UNBATCHED_MINUTES);
     let at_once = (ROWS_MAX / size.symbols) as u64;
     let mut at = 1;
     while at <= minutes {
-        let to = if at <= apart { (at + at_once - 1).min(apart) } else { at };
+        let to = if at <= batched_minutes { (at + at_once - 1).min(batched_minutes) } else { at };
         let of = |symbol| (at..=to).filter_map(move |minute| candle(symbol, minute));
         write(&sink, token, BatchKind::Data, (0..size.symbols).flat_map(of).collect()).await?;
         at = to + 1;

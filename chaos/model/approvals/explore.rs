@@ -32,7 +32,7 @@ impl Model for ApprovalModel {
     fn init_states(&self) -> Vec<State> {
         let mut config = setup::config(timing(), limits(), 3, Mode::Approve);
         config.people.insert("eve".into(), setup::approver());
-        if self.mutant == Some(Mutant::OneHumanTwice) {
+        if self.mutant == Some(Mutant::OneUserCountsTwice) {
             config.people.insert("ana-2".into(), setup::approver());
         }
         let mut state = State {
@@ -54,7 +54,7 @@ impl Model for ApprovalModel {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.push(Action::Work);
-        let twice = self.mutant == Some(Mutant::OneHumanTwice);
+        let twice = self.mutant == Some(Mutant::OneUserCountsTwice);
         for identity in 0..IDENTITIES.len() - usize::from(!twice) {
             // Users are interchangeable, so it is enough that only the first two make requests.
             if state.budget.requests > 0 && identity < 2 {

@@ -99,7 +99,7 @@ impl Model for LeaseModel {
                 state.budget.repeats -= 1;
                 self.renew(&mut state, from);
             }
-            Action::Release(from) if self.has_mutant(Mutant::OthersRelease) => {
+            Action::Release(from) if self.has_mutant(Mutant::NonHolderReleases) => {
                 state.budget.releases -= 1;
                 let token = state.processes[from].leases.as_ref()?.held(&self.scope)?.token;
                 state.requests.insert(Request::Release { from, token });
@@ -159,7 +159,7 @@ impl Model for LeaseModel {
                 (0..PROCESSES.len()).filter(|at| model.acting_token(state, *at).is_some()).count()
                     <= 1
             }),
-            Property::always("holder_stops_g_before_the_next_grant", Self::margin_holds),
+            Property::always("holder_stops_g_before_the_next_grant", Self::guard_interval_holds),
             Property::always("one_session_a_token", Self::one_session_per_token),
             Property::always("tokens_grow", |model: &Self, state: &State| {
                 setup::tokens_grow(state.cluster.machine(), &model.scope)
@@ -227,7 +227,7 @@ impl LeaseModel {
 
     /// Returns whether each lease that a process still holds expires on that process's clock at least the guard time
     /// before a higher token is granted.
-    fn margin_holds(&self, state: &State) -> bool {
+    fn guard_interval_holds(&self, state: &State) -> bool {
         let guard = clock::timing(self.mutant).guard;
         state.processes.iter().all(|process| {
             let held = process.leases.as_ref().and_then(|leases| leases.held(&self.scope));

@@ -34,8 +34,8 @@ impl CheckedModel for LeaseModel {
 
     fn required_facts(&self) -> Vec<Fact> {
         let bounds = &self.bounds;
-        let mut facts = vec![Fact::GrantAfterRunOut];
-        facts.extend((bounds.releases > 0).then_some(Fact::GrantAfterGivingBack));
+        let mut facts = vec![Fact::GrantAfterExpiry];
+        facts.extend((bounds.releases > 0).then_some(Fact::GrantAfterRelease));
         facts.extend((bounds.leader_changes > 0).then_some(Fact::StampedEntryLost));
         facts.extend((bounds.restores > 0).then_some(Fact::Restore));
         facts

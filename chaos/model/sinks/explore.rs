@@ -1,6 +1,7 @@
 //! Actions, transitions and invariants of the sink model.
 
-use super::{obey, *};
+use super::worker;
+use super::*;
 use cryptorun_core::controller::directive::{HandOver, Want};
 use cryptorun_core::model::command::Approve;
 use stateright::{Model, Property};
@@ -87,7 +88,7 @@ impl Model for SinkModel {
             self.apply_directive(&mut state, at);
             self.stream(&mut state, at);
             self.check(&mut state, at);
-            self.put(&mut state, at);
+            self.append_write(&mut state, at);
             self.renew(&mut state, at, 0, false);
         }
         self.turn(&mut state);
@@ -135,7 +136,7 @@ impl Model for SinkModel {
             }
             Action::Stream(at) => self.stream(&mut state, at),
             Action::Check(at) => self.check(&mut state, at),
-            Action::Put(at) => self.put(&mut state, at),
+            Action::Put(at) => self.append_write(&mut state, at),
             Action::Silence(at) => {
                 state.budget.silences -= 1;
                 state.sites[at].silent = true;
@@ -269,7 +270,7 @@ impl SinkModel {
                 if admits && state.budget.writes > 0 {
                     to.push(Action::Admit(at));
                 }
-                if self.next_streamed(state, at).is_some() {
+                if self.next_record_to_replicate(state, at).is_some() {
                     to.push(Action::Stream(at));
                 }
             }
@@ -312,7 +313,7 @@ impl SinkModel {
         if believed && open {
             site.abandoned_drain = site.drained.take().map(|(promotion, _)| promotion);
             worker::append(site, token, RecordKind::Reopen);
-            self.facts.reached(Fact::HolderWentOn);
+            self.facts.reached(Fact::DrainedHolderResumed);
         }
     }
 

@@ -37,11 +37,11 @@ impl CheckedModel for SinkModel {
         let mut facts = Vec::new();
         if b.switchovers > 0 {
             facts.extend([Fact::SwitchoverGranted, Fact::RenewalWithheld]);
-            facts.extend((b.resumes > 0).then_some(Fact::HolderWentOn));
+            facts.extend((b.resumes > 0).then_some(Fact::DrainedHolderResumed));
         }
         if b.mode == Mode::Auto && b.silences > 0 {
             facts.extend([Fact::FailoverGranted, Fact::GrantWithUnsealedSink]);
-            facts.push(Fact::WriteTurnedAway);
+            facts.push(Fact::WriteRejected);
         }
         facts.extend((b.crashes > 0 && b.turns > 1).then_some(Fact::Regrant));
         facts

@@ -160,13 +160,13 @@ impl SinkModel {
 
     /// Starts replicating the next record from the site's upstream.
     pub(super) fn stream(&self, state: &mut State, at: usize) {
-        let Some(record) = self.next_streamed(state, at) else { return };
+        let Some(record) = self.next_record_to_replicate(state, at) else { return };
         let Some((_, presented_token)) = state.sites[at].follows else { return };
         state.sites[at].write =
             Some(Write { presented_token, record, checked: false, replicated: true });
     }
 
-    pub(super) fn next_streamed(&self, state: &State, at: usize) -> Option<Record> {
+    pub(super) fn next_record_to_replicate(&self, state: &State, at: usize) -> Option<Record> {
         let site = &state.sites[at];
         let (upstream, _) = site.follows?;
         let theirs = &state.sites[upstream].sink.chain;
@@ -191,7 +191,7 @@ impl SinkModel {
         let opened =
             write.replicated || sink.chain.iter().any(|r| r.token == write.presented_token);
         if write.presented_token < sink.highest || !opened || (barred && !write.replicated) {
-            self.facts.reached(Fact::WriteTurnedAway);
+            self.facts.reached(Fact::WriteRejected);
             site.write = None;
             return;
         }
@@ -200,7 +200,7 @@ impl SinkModel {
 
     /// Appends the write in flight. A primary's own write is kept only if the worker still believes that it holds the
     /// lease.
-    pub(super) fn put(&self, state: &mut State, at: usize) {
+    pub(super) fn append_write(&self, state: &mut State, at: usize) {
         let believed_token = self.believed_token(&state.sites[at]);
         let site = &mut state.sites[at];
         let Some(write) = site.write.take() else { return };
@@ -217,7 +217,7 @@ impl SinkModel {
     pub(super) fn crash(&self, site: &mut Site) {
         Self::close_session(site);
         site.write = None; // The next process replicates any lost record again.
-        if self.has_mutant(Mutant::MaximumInMemory) {
+        if self.has_mutant(Mutant::HighestTokenInMemory) {
             site.sink.highest = Token::NONE;
             site.sink.sealed = None;
         }

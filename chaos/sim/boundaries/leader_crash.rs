@@ -72,8 +72,8 @@ impl Trap {
         Arc::new(Self { kind, state: Mutex::default(), caught: Notify::new() })
     }
 
-    pub(super) fn arm(&self, aim: Trigger, when: EntryStage) {
-        self.state().trigger = Some((aim, when));
+    pub(super) fn arm(&self, trigger: Trigger, stage: EntryStage) {
+        self.state().trigger = Some((trigger, stage));
     }
 
     pub(super) fn disarm(&self) {
@@ -99,11 +99,11 @@ impl Trap {
         log: &dyn ReplicatedLog,
         command: &Command,
     ) -> Option<(CrashPoint, EntryStage)> {
-        let (aim, when) = self.state().trigger?;
+        let (trigger, stage) = self.state().trigger?;
         let mut point = None;
         log.with_machine(&mut |machine, _| point = CrashPoint::of(command, machine, self.kind));
         let point = point?;
-        (aim == Trigger::Next || aim == Trigger::At(point)).then_some((point, when))
+        (trigger == Trigger::Next || trigger == Trigger::At(point)).then_some((point, stage))
     }
 }
 
@@ -166,7 +166,7 @@ impl TrappedProposal<'_> {
     }
 
     /// Cuts the leader's I/O and returns whether it is dead. Does nothing if the trap has been disarmed.
-    fn kill_leader(&self, point: CrashPoint, when: EntryStage) -> bool {
+    fn kill_leader(&self, point: CrashPoint, stage: EntryStage) -> bool {
         let node = self.log.node();
         if !self.world.is_alive(node, self.lifetime_id) {
             return true;
@@ -174,7 +174,7 @@ impl TrappedProposal<'_> {
         if self.trap.state().trigger.take().is_none() {
             return false;
         }
-        self.world.trace(format_args!("n{node} DIES as {point} is {when:?}"));
+        self.world.trace(format_args!("n{node} DIES as {point} is {stage:?}"));
         {
             let mut state = self.world.state();
             state.alive.remove(&node);

@@ -9,46 +9,47 @@ const SECTOR_SEEDS: u64 = 12;
 /// The distance between tears in zero padding, where every offset gives the same content.
 const PADDING_TEAR_STEP: usize = 4096;
 
-pub fn test_crashes<P: Component>(part: &P, options: CrashOptions) -> Report {
+pub fn test_crashes<P: Component>(component: &P, options: CrashOptions) -> Report {
     let whole = SimDisk::new();
-    if let Err(reason) = catch_panics(|| part.run(&whole)) {
+    if let Err(reason) = catch_panics(|| component.run(&whole)) {
         let mut report = Report::default();
-        report.failed(format!("{}: the workload failed without a fault: {reason}", part.name()));
+        report
+            .failed(format!("{}: the workload failed without a fault: {reason}", component.name()));
         return report;
     }
     run_cases(whole.changes() + 1, options, |after, report| {
         let disk = SimDisk::new();
         disk.fail_after(after, DiskFault::Io);
-        let expected = match catch_panics(|| part.run(&disk)) {
+        let expected = match catch_panics(|| component.run(&disk)) {
             Ok(expected) => expected,
             Err(reason) => {
-                let name = part.name();
+                let name = component.name();
                 return report
                     .failed(format!("{name}: a disk that breaks at change {after}: {reason}"));
             }
         };
-        let place = place(part.name(), &disk);
+        let crash_label = crash_label(component.name(), &disk);
         for keep in crash_states(&disk, options.tear_step) {
             let left = disk.copy();
             left.crash(keep);
-            report.count(&place, "crash");
-            let wrong = match catch_panics(|| part.check(&left.restarted(), &expected)) {
+            report.count(&crash_label, "crash");
+            let wrong = match catch_panics(|| component.check(&left.restarted(), &expected)) {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error.to_string(),
                 Err(reason) => reason,
             };
-            report.failed(format!("{place}: change {after}, {keep:?}: {wrong}"));
+            report.failed(format!("{crash_label}: change {after}, {keep:?}: {wrong}"));
         }
     })
 }
 
 /// Returns the report label of a crash: the component's name and the directory of the last unsynced write.
-fn place(part: &str, disk: &SimDisk) -> String {
+fn crash_label(component: &str, disk: &SimDisk) -> String {
     let path = disk.last_pending().map(|(path, _)| path).unwrap_or_default();
     let folder = path.parent().and_then(|dir| dir.file_name()).and_then(|name| name.to_str());
     match folder {
-        Some(folder) if folder != part => format!("{part}/{folder}"),
-        _ => part.to_owned(),
+        Some(folder) if folder != component => format!("{component}/{folder}"),
+        _ => component.to_owned(),
     }
 }
 

@@ -12,24 +12,24 @@ const TAIL_BYTES: usize = 400;
 /// The distance between flipped bytes in the middle of a file.
 const MIDDLE_STRIDE: usize = 61;
 
-pub fn test_damage<P: Component>(part: &P, options: CrashOptions) -> Report {
+pub fn test_damage<P: Component>(component: &P, options: CrashOptions) -> Report {
     let disk = SimDisk::new();
     // The crash tests report a workload that panics.
-    let Ok(expected) = catch_panics(|| part.run(&disk)) else { return Report::default() };
+    let Ok(expected) = catch_panics(|| component.run(&disk)) else { return Report::default() };
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
-    let damages = damages(&disk);
-    run_cases(damages.len() as u64, options, |n, report| {
-        let (path, damage) = &damages[n as usize];
+    let damage_cases = damage_cases(&disk);
+    run_cases(damage_cases.len() as u64, options, |n, report| {
+        let (path, damage) = &damage_cases[n as usize];
         let disk = disk.copy();
         let changed = disk.corrupt(path, |bytes| damage.apply(bytes));
         if changed.is_err() {
             return;
         }
         let folder = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-        report.count(&format!("{}/{}", part.name(), folder.unwrap_or("")), "damage");
-        let shown = format!("{}: {path:?}, {damage:?}", part.name());
-        match catch_panics(|| part.check(&disk, &expected)) {
+        report.count(&format!("{}/{}", component.name(), folder.unwrap_or("")), "damage");
+        let shown = format!("{}: {path:?}, {damage:?}", component.name());
+        match catch_panics(|| component.check(&disk, &expected)) {
             Ok(Ok(())) => {}
             // The error must name the damaged file or its directory.
             Ok(Err(RecoveryError::Refused(reason))) if mentions_path(&reason, path) => {
@@ -72,7 +72,7 @@ impl Damage {
     }
 }
 
-fn damages(disk: &SimDisk) -> Vec<(PathBuf, Damage)> {
+fn damage_cases(disk: &SimDisk) -> Vec<(PathBuf, Damage)> {
     let mut all = Vec::new();
     for path in disk.files() {
         let Ok(bytes) = disk.read(&path) else { continue };

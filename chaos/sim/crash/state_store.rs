@@ -3,8 +3,8 @@
 //! The store is derived from the log, so a node must recover its full state after any such damage. The test uses real
 //! files, because sled cannot run on a simulated disk.
 
-use super::node::{NodeProgress, check, run_workload, start};
 use super::component::block_on_paused;
+use super::node::{NodeProgress, check, run_workload, start};
 use super::{Report, catch_panics};
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_raft::{MemoryStore, SledStore};
@@ -86,29 +86,29 @@ impl StoreDamage {
 }
 
 fn damage_cases(dir: &Path) -> io::Result<Vec<StoreDamage>> {
-    let mut ruins = vec![StoreDamage::DirRemoved];
-    for file in files(dir, Path::new(""))? {
+    let mut cases = vec![StoreDamage::DirRemoved];
+    for file in list_files(dir, Path::new(""))? {
         let len = std::fs::metadata(dir.join(&file))?.len();
-        ruins.push(StoreDamage::Removed(file.clone()));
-        ruins.push(StoreDamage::Garbage(file.clone()));
+        cases.push(StoreDamage::Removed(file.clone()));
+        cases.push(StoreDamage::Garbage(file.clone()));
         for to in [0, 1, len / 2, len.saturating_sub(1)] {
-            ruins.push(StoreDamage::Truncated(file.clone(), to));
+            cases.push(StoreDamage::Truncated(file.clone(), to));
         }
         let used = std::fs::read(dir.join(&file))?;
         let used = used.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         let step = (used / 24).max(1);
-        ruins.extend((0..used).step_by(step).map(|at| StoreDamage::Flipped(file.clone(), at)));
+        cases.extend((0..used).step_by(step).map(|at| StoreDamage::Flipped(file.clone(), at)));
     }
-    Ok(ruins)
+    Ok(cases)
 }
 
-fn files(root: &Path, below: &Path) -> io::Result<Vec<PathBuf>> {
+fn list_files(root: &Path, below: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(root.join(below))? {
         let entry = entry?;
         let path = below.join(entry.file_name());
         match entry.file_type()?.is_dir() {
-            true => found.extend(files(root, &path)?),
+            true => found.extend(list_files(root, &path)?),
             false => found.push(path),
         }
     }
@@ -117,7 +117,7 @@ fn files(root: &Path, below: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    for file in files(from, Path::new(""))? {
+    for file in list_files(from, Path::new(""))? {
         let target = to.join(&file);
         std::fs::create_dir_all(target.parent().unwrap_or(to))?;
         std::fs::copy(from.join(&file), target)?;

@@ -1,7 +1,7 @@
 //! Checks that the crash tests catch stores with typical durability bugs, and pass a correct store.
 
 use super::component::{Component, RecoveryError};
-use super::{CrashOptions, Report, count_panics, every};
+use super::{CrashOptions, Report, count_panics, test_component};
 use cryptorun_platform::disk::{Disk as _, OpenMode, SimDisk, replace};
 use std::io;
 use std::path::Path;
@@ -80,7 +80,7 @@ impl Component for Store {
 
 fn report(store: Store) -> Report {
     count_panics();
-    every(&store, CrashOptions { jobs: 1, tear_step: 1, stride: 1 })
+    test_component(&store, CrashOptions { jobs: 1, tear_step: 1, stride: 1 })
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub struct AcceptedInRange {
     epochs: Vec<Epoch>,
     /// Each sink's last observed highest token and end sequence number, by worker and process lifetime.
-    known: BTreeMap<(u64, u64), (Token, u64)>,
+    last_seen: BTreeMap<(u64, u64), (Token, u64)>,
 }
 
 impl AcceptedInRange {
@@ -36,7 +36,8 @@ impl Invariant for AcceptedInRange {
             }
             Event::Sink { worker, lifetime_id, view } => {
                 let seen = (view.highest_token, view.end.seq);
-                let Some((known_token, ended)) = self.known.insert((*worker, *lifetime_id), seen)
+                let Some((known_token, ended)) =
+                    self.last_seen.insert((*worker, *lifetime_id), seen)
                 else {
                     return Ok(());
                 };

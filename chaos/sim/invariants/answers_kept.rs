@@ -6,7 +6,7 @@ use cryptorun_core::model::command::Entry;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub struct AnswersKept {
+pub struct AcknowledgedCommandsKept {
     applied: BTreeMap<u64, Option<Entry>>,
     /// The highest acknowledged index.
     acknowledged: u64,
@@ -14,7 +14,7 @@ pub struct AnswersKept {
     last_applied: BTreeMap<u64, u64>,
 }
 
-impl Invariant for AnswersKept {
+impl Invariant for AcknowledgedCommandsKept {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
             Event::Applied { node, seen, .. } => {

@@ -5,11 +5,11 @@ use cryptorun_core::model::record::RequestKey;
 use std::collections::BTreeSet;
 
 #[derive(Default)]
-pub struct CarriedOutOnce {
+pub struct ExecutedOnce {
     seen_keys: BTreeSet<RequestKey>,
 }
 
-impl Invariant for CarriedOutOnce {
+impl Invariant for ExecutedOnce {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let Some(entry) = entry_of(seen) else { return Ok(()) };

@@ -10,7 +10,7 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub struct Conservation {
+pub struct ForkRowsConserved {
     first_entry: FirstApply,
     /// The number of rows in the forks of each merge order, by order id.
     rows_by_order: BTreeMap<u64, u64>,
@@ -19,7 +19,7 @@ pub struct Conservation {
     last_merge: BTreeMap<ScopeId, (u64, Hash, Token)>,
 }
 
-impl Invariant for Conservation {
+impl Invariant for ForkRowsConserved {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
         let Some(entry) = entry_of(seen).filter(|_| self.first_entry.is_new(seen)) else {

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[derive(Default)]
-pub struct DeadlinesHonest {
+pub struct DeadlinesCountFromSend {
     /// The session, sequence number and first send time of each worker's newest renewal.
     sent: BTreeMap<u64, (String, u64, Duration)>,
     /// How long a holder may act after sending a renewal, under the cluster's initial timing.
     holder_span: Option<Duration>,
 }
 
-impl Invariant for DeadlinesHonest {
+impl Invariant for DeadlinesCountFromSend {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
             Event::Applied { seen, .. } if self.holder_span.is_none() => {

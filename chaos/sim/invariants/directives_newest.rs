@@ -8,12 +8,12 @@ use cryptorun_core::model::session::SessionKey;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub struct DirectivesNewest {
+pub struct DirectivesNeverRegress {
     /// The sequence number and directive revision of each session's newest renewal.
     last_reported: BTreeMap<SessionKey, (u64, u64)>,
 }
 
-impl Invariant for DirectivesNewest {
+impl Invariant for DirectivesNeverRegress {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let Some(Command::Renew(renew)) = entry_of(seen).map(|entry| &entry.command) else {

@@ -5,11 +5,11 @@ use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::types::token::Token;
 
 #[derive(Default)]
-pub struct LeasesStay {
+pub struct HealthyHolderKeepsLease {
     first_token: Option<Token>,
 }
 
-impl Invariant for LeasesStay {
+impl Invariant for HealthyHolderKeepsLease {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let now = context.now;
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };

@@ -31,20 +31,22 @@ impl Linearizable {
         match &operation.kind {
             // A retry with the same idempotency key is acknowledged at a later index than the original write.
             OperationKind::Write { value } => {
-                let stood = values.range(..=index).any(|(_, stood)| stood.as_ref() == Some(value));
+                let in_effect =
+                    values.range(..=index).any(|(_, in_effect)| in_effect.as_ref() == Some(value));
                 match self.writes.get(&index) {
-                    Some(written) if written == value && stood => Ok(()),
+                    Some(written) if written == value && in_effect => Ok(()),
                     other => Err(format!(
-                        "{value} is acknowledged at {index}, where {other:?} stands; stood: {stood}"
+                        "{value} is acknowledged at {index}, where {other:?} stands; stood: {in_effect}"
                     )),
                 }
             }
             OperationKind::Read { value } => {
-                let stood = values.range(..=index).next_back().and_then(|(_, value)| value.clone());
-                if stood == *value {
+                let in_effect =
+                    values.range(..=index).next_back().and_then(|(_, value)| value.clone());
+                if in_effect == *value {
                     return Ok(());
                 }
-                Err(format!("a read at {index} shows {value:?}, where {stood:?} stood"))
+                Err(format!("a read at {index} shows {value:?}, where {in_effect:?} stood"))
             }
         }
     }
@@ -77,10 +79,10 @@ impl Invariant for Linearizable {
             }
             Event::Denied { value } => {
                 self.denied.insert((*value).to_owned());
-                let stood = |values: &BTreeMap<u64, Option<String>>| {
-                    values.values().any(|stood| stood.as_deref() == Some(*value))
+                let in_effect = |values: &BTreeMap<u64, Option<String>>| {
+                    values.values().any(|in_effect| in_effect.as_deref() == Some(*value))
                 };
-                match self.values.iter().any(stood) {
+                match self.values.iter().any(in_effect) {
                     true => Err(format!("{value} stood and is denied")),
                     false => Ok(()),
                 }

@@ -8,7 +8,7 @@ use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::drain::Drain;
-use cryptorun_core::model::notify::Event as News;
+use cryptorun_core::model::notify::Event as NoticeEvent;
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
 use cryptorun_core::model::rules::{Change, RuleChange, RuleId};
 use cryptorun_core::model::scope::{Mode, Scope, ScopeId};
@@ -24,10 +24,10 @@ struct ObservedApproval {
 }
 
 #[derive(Default)]
-pub struct PeopleAgree {
+pub struct RequiredApprovals {
     approvals: BTreeMap<PromotionId, BTreeMap<OperatorId, ObservedApproval>>,
-    opened: BTreeMap<PromotionId, (Actor, LogTime)>,
-    used: BTreeMap<PromotionId, Token>,
+    requests: BTreeMap<PromotionId, (Actor, LogTime)>,
+    granted_tokens: BTreeMap<PromotionId, Token>,
     /// The approvers of each rule change.
     rule_approvers: BTreeMap<RuleId, BTreeSet<OperatorId>>,
     /// When the first notification of each promotion request was delivered.
@@ -38,7 +38,7 @@ pub struct PeopleAgree {
     reserved: BTreeMap<ScopeId, Token>,
 }
 
-impl PeopleAgree {
+impl RequiredApprovals {
     fn record_approval(&mut self, machine: &Machine, id: PromotionId, user: &OperatorId) {
         let Some(promotion) = machine.promotions().get(&id) else { return };
         if !promotion.approvals.contains_key(user) {
@@ -83,13 +83,13 @@ impl PeopleAgree {
         machine: &Machine,
     ) -> Result<(), Violation> {
         let version = self.versions.get(&scope.id).copied().unwrap_or(0);
-        let requester = self.opened.get(&id).map(|(actor, _)| actor);
+        let requester = self.requests.get(&id).map(|(actor, _)| actor);
         if requester == Some(&Actor::Controller) && scope.mode == Mode::Auto {
             return Ok(());
         }
         let names = self.approvals.get(&id);
-        let stand = |name: &&ObservedApproval| name.version == version;
-        let count = names.map_or(0, |names| names.values().filter(stand).count());
+        let is_current = |name: &&ObservedApproval| name.version == version;
+        let count = names.map_or(0, |names| names.values().filter(is_current).count());
         let alone = machine.unreviewed_break_glass().contains_key(&id);
         let enough = count >= scope.policy.people as usize || alone;
         if !enough && !self.is_allowed_on_silence(scope, id, machine, count) {
@@ -124,7 +124,7 @@ impl PeopleAgree {
     }
 }
 
-impl Invariant for PeopleAgree {
+impl Invariant for RequiredApprovals {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let (machine, mut wrong) = (seen.machine, Ok(()));
@@ -133,9 +133,9 @@ impl Invariant for PeopleAgree {
             (Command::RequestPromotion(_), actor) => {
                 let newest = machine.promotions().last_key_value();
                 if let Some((id, promotion)) = newest
-                    && !self.opened.contains_key(id)
+                    && !self.requests.contains_key(id)
                 {
-                    self.opened.insert(*id, (actor.clone(), entry.stamp.log));
+                    self.requests.insert(*id, (actor.clone(), entry.stamp.log));
                     if promotion.requester != *actor {
                         wrong = Err(format!("{id} was asked by {actor}, not by the one it names"));
                     }
@@ -148,7 +148,7 @@ impl Invariant for PeopleAgree {
             (Command::Approve(it), Actor::Person(user)) => {
                 let before = self.approvals.get(&it.promotion).map_or(0, BTreeMap::len);
                 self.record_approval(machine, it.promotion, user);
-                let late = self.opened.get(&it.promotion).is_some_and(|(_, at)| {
+                let late = self.requests.get(&it.promotion).is_some_and(|(_, at)| {
                     let limit = machine.limits().approval;
                     machine.now().log.since(*at) >= limit
                 });
@@ -176,7 +176,7 @@ impl Invariant for PeopleAgree {
             }
             (Command::NotificationResult(it), Actor::Controller) if it.failed.is_none() => {
                 let notice = &it.call.notice;
-                if let (News::Asked, Ok(id)) = (notice.event, notice.subject.parse()) {
+                if let (NoticeEvent::Asked, Ok(id)) = (notice.event, notice.subject.parse()) {
                     self.notified.entry(id).or_insert(entry.stamp.log);
                 }
             }
@@ -202,7 +202,7 @@ impl Invariant for PeopleAgree {
                 if let Some((user, name)) = names.into_iter().find(|(_, name)| name.to != to) {
                     wrong = Err(format!("{id} went to {to}; {user} agreed to {}", name.to));
                 }
-                if let Some(first) = self.used.insert(id, token) {
+                if let Some(first) = self.granted_tokens.insert(id, token) {
                     wrong = Err(format!("{id} was used for {first} and for {token}"));
                 }
             }

@@ -15,7 +15,7 @@ use std::time::Duration;
 const REACTION_TIME: Millis = Millis::secs(2);
 
 /// Returns a step's deadline. Defined independently of the product, so that a deadline missing there is caught.
-const fn limit(step: Step) -> Millis {
+const fn step_deadline(step: Step) -> Millis {
     match step {
         Step::Preflight | Step::Reserve | Step::Report => Millis::secs(10),
         Step::Drain | Step::Seal | Step::InvalidateCaches | Step::Redirect => Millis::secs(30),
@@ -28,7 +28,7 @@ const fn limit(step: Step) -> Millis {
 
 /// An attempt at a step that is overdue under one leader.
 #[derive(Debug)]
-struct Overdue {
+struct OverdueStep {
     step: (PromotionId, Step, u32),
     leader: (u64, u64),
     /// An upper bound on the leader's LogTime when the step was first seen overdue.
@@ -38,16 +38,16 @@ struct Overdue {
 }
 
 #[derive(Default)]
-pub struct StepsInTime {
+pub struct OverdueStepsEnd {
     first_by_leader: FirstApply,
     /// The LogTime of the last entry that each node applied.
     applied: BTreeMap<u64, LogTime>,
     /// The current leader's node and term, the true time of its election, and its LogTime at that moment.
     current_leader: Option<((u64, u64), Duration, LogTime)>,
-    overdue: Vec<Overdue>,
+    overdue: Vec<OverdueStep>,
 }
 
-impl StepsInTime {
+impl OverdueStepsEnd {
     fn check_deadlines(
         &mut self,
         now: Duration,
@@ -62,14 +62,14 @@ impl StepsInTime {
         for promotion in machine.promotions().values().filter(|p| p.state == State::Running) {
             let Some(record) = promotion.current_step() else { continue };
             let Some(started) = record.started else { continue };
-            if machine.now().log.since(started.log) <= limit(record.step) {
+            if machine.now().log.since(started.log) <= step_deadline(record.step) {
                 continue;
             }
             let step = (promotion.id, record.step, record.attempt);
             let known = self.overdue.iter().position(|o| o.step == step && o.leader == leader);
             let mut overdue = match known {
                 Some(at) => self.overdue.swap_remove(at),
-                None => Overdue { step, leader, seen, after: None },
+                None => OverdueStep { step, leader, seen, after: None },
             };
             match overdue.after {
                 None if stamp.since(overdue.seen) > REACTION_TIME => overdue.after = Some(stamp),
@@ -85,7 +85,7 @@ impl StepsInTime {
     }
 }
 
-impl Invariant for StepsInTime {
+impl Invariant for OverdueStepsEnd {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let now = context.now;
         match event {

@@ -7,13 +7,13 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub struct TokensGrow {
+pub struct TokensNeverDecrease {
     last_index: u64,
     now: LogTime,
     highest: BTreeMap<ScopeId, Token>,
 }
 
-impl Invariant for TokensGrow {
+impl Invariant for TokensNeverDecrease {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
         // Check only the first node to apply an index. `hashes_agree` ensures that the others match it.

@@ -13,7 +13,7 @@ use std::time::Duration;
 const SLACK: Duration = Duration::from_millis(45);
 
 #[derive(Default)]
-pub struct VisibleOnce {
+pub struct OneVisibleWriter {
     granted: (Token, Duration),
     /// The highest token that each sink has reported as durable.
     highest: BTreeMap<u64, Token>,
@@ -21,7 +21,7 @@ pub struct VisibleOnce {
     deadlines: BTreeMap<(u64, Token), Duration>,
 }
 
-impl Invariant for VisibleOnce {
+impl Invariant for OneVisibleWriter {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let now = context.now;
         match event {

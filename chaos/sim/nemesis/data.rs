@@ -1,6 +1,6 @@
 //! Faults that lose or corrupt data: wiped disks, omitted symbols, damaged table files, clock jumps and venue outages.
 
-use super::{Nemesis, Undo};
+use super::{Nemesis, Recovery};
 use crate::cluster::{Cluster, NODES, cold, warm};
 use crate::market;
 use crate::network::WORKER;
@@ -24,7 +24,7 @@ impl Nemesis {
         let region_id = *world.pick(&NODES);
         world.trace(format_args!("w{region_id} joins late"));
         world.tally("late_joiner");
-        self.schedule_in(10_000, 50_000, Undo::Start(WORKER + region_id));
+        self.schedule_in(10_000, 50_000, Recovery::Start(WORKER + region_id));
         Some(region_id)
     }
 
@@ -55,7 +55,7 @@ impl Nemesis {
         }
         let region_id = self.pick_target(self.world.pick(&[warm(), cold()]));
         cluster.wipe_worker(region_id);
-        self.schedule_in(200, 9000, Undo::Start(WORKER + region_id));
+        self.schedule_in(200, 9000, Recovery::Start(WORKER + region_id));
     }
 
     /// Restarts a worker without one symbol in one or both of its scopes, until an operator corrects that.
@@ -74,8 +74,8 @@ impl Nemesis {
         world.tally("symbol_omitted");
         host.omitted = scopes.iter().map(|scope| (scope.clone(), source.clone())).collect();
         cluster.crash_worker(region_id, Keep::Everything);
-        self.schedule_in(50, 1000, Undo::Start(WORKER + region_id));
-        self.schedule_in(10_000, 40_000, Undo::Symbols(region_id));
+        self.schedule_in(50, 1000, Recovery::Start(WORKER + region_id));
+        self.schedule_in(10_000, 40_000, Recovery::Symbols(region_id));
     }
 
     /// Flips one bit of a table file of which both other regions have an intact copy, so that one copy survives a
@@ -116,13 +116,13 @@ impl Nemesis {
         world.trace(format_args!("wall clock of {} by {by_ms} ms", WORKER + region_id));
         world.tally("clock_jump");
         host.clock.step_wall(by_ms);
-        self.schedule_in(4000, 20_000, Undo::WallClock(WORKER + region_id));
+        self.schedule_in(4000, 20_000, Recovery::WallClock(WORKER + region_id));
     }
 
     fn stop_history(&mut self) {
         self.world.trace(format_args!("the venue's history is down"));
         self.world.state().venue.is_history_down = true;
-        self.schedule_in(5000, 40_000, Undo::History);
+        self.schedule_in(5000, 40_000, Recovery::History);
     }
 
     /// Stops the trades on every region's stream, while the connections' time goes on.
@@ -130,7 +130,7 @@ impl Nemesis {
         self.world.trace(format_args!("the venue's streams carry no trades"));
         self.world.tally("streams_silent");
         self.world.state().venue.are_streams_silent = true;
-        self.schedule_in(10_000, 50_000, Undo::Streams);
+        self.schedule_in(10_000, 50_000, Recovery::Streams);
     }
 
     /// Removes all but the latest trade of each symbol from the venue's history, for good.
@@ -149,7 +149,7 @@ impl Nemesis {
         self.world.trace(format_args!("no region reaches the venue"));
         for region_id in NODES {
             self.world.state().venue.disconnected_regions.insert(region_id);
-            self.schedule_in(3000, 12_000, Undo::ReconnectVenue(region_id));
+            self.schedule_in(3000, 12_000, Recovery::ReconnectVenue(region_id));
         }
     }
 }

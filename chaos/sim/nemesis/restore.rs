@@ -1,6 +1,6 @@
 //! Restores a node's or a worker's disk to an earlier state, as reverting a volume snapshot does.
 
-use super::{Nemesis, Undo};
+use super::{Nemesis, Recovery};
 use crate::cluster::{Cluster, NODES};
 use crate::faults::after_power_cut;
 use crate::network::WORKER;
@@ -9,7 +9,7 @@ use cryptorun_raft::MemoryStore;
 
 /// The disk images that a run has taken and not restored yet.
 #[derive(Default)]
-pub(super) struct Images {
+pub(super) struct DiskImages {
     node: Option<NodeImage>,
     worker: Option<(u64, SimDisk)>,
     /// Limits a run to one node restore, because a second could occur before the first has been repaired.
@@ -55,10 +55,12 @@ impl Nemesis {
             return;
         };
         let remembers = |peer: u64| {
-            let remembered =
-                cluster.nodes.get(&peer).map(|it| crate::node::remembered(peer, it, image.id));
+            let remembered_peer_batches = cluster
+                .nodes
+                .get(&peer)
+                .map(|it| crate::node::remembered_peer_batches(peer, it, image.id));
             // Allow for one batch that was synced in the image but not counted yet.
-            remembered.is_some_and(|batches| batches > image.batches + 1)
+            remembered_peer_batches.is_some_and(|batches| batches > image.batches + 1)
         };
         if !NODES.into_iter().filter(|peer| *peer != image.id).all(remembers) {
             return;
@@ -69,7 +71,7 @@ impl Nemesis {
         (host.disk, host.store, self.images.is_node_restored) = (disk, store, true);
         world.trace(format_args!("disk of {id} is restored"));
         world.tally("node_disk_restored");
-        self.schedule_in(200, 4000, Undo::Start(id));
+        self.schedule_in(200, 4000, Recovery::Start(id));
     }
 
     /// Takes an image of a worker's disk, or restores it. A restored disk counts as lost, and a run loses at most one:
@@ -90,6 +92,6 @@ impl Nemesis {
         cluster.crash_worker(region_id, Keep::Nothing);
         cluster.replace_worker_disk(region_id, disk, "restored");
         world.tally("worker_disk_restored");
-        self.schedule_in(200, 4000, Undo::Start(WORKER + region_id));
+        self.schedule_in(200, 4000, Recovery::Start(WORKER + region_id));
     }
 }

@@ -52,11 +52,11 @@ impl Reader {
             for (tier, held, proven_to) in
                 [("candles", counted, found.proven_to), ("event log", logged, in_log)]
             {
-                let lacking =
-                    self.lacking(&source, held.get(&source), proven_to.unwrap_or_default());
-                if !lacking.is_empty() {
+                let missing_trades =
+                    self.missing_trades(&source, held.get(&source), proven_to.unwrap_or_default());
+                if !missing_trades.is_empty() {
                     return Err(format!(
-                        "{source}: the {tier} lack {lacking:?}, and are proven to {proven_to:?}"
+                        "{source}: the {tier} lack {missing_trades:?}, and are proven to {proven_to:?}"
                     ));
                 }
             }
@@ -70,7 +70,7 @@ impl Reader {
 
     /// Returns the trades that the venue lists after the start of the last run of `held` ids and before `proven_to`,
     /// and that are not held.
-    fn lacking(&self, source: &Source, held: Option<&IdSet>, proven_to: WallTime) -> IdSet {
+    fn missing_trades(&self, source: &Source, held: Option<&IdSet>, proven_to: WallTime) -> IdSet {
         let Some((held, first)) =
             held.and_then(|held| Some((held, held.ranges().next_back()?.first)))
         else {

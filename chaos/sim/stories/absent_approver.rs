@@ -8,7 +8,7 @@ use super::{Run, awaiting_approval};
 use crate::api_client;
 use crate::cluster::{region, warm};
 use crate::directed::other_regions;
-use crate::network::PERSON;
+use crate::network::USER;
 use crate::pager::{PAGER, PHONE};
 use cryptorun_control::service::ReadQuery;
 use cryptorun_core::model::change::Change;
@@ -80,7 +80,7 @@ async fn approve_alone_for(run: &mut Run<'_>, span: Duration, noticed: bool) {
 /// Checks that `GET /v1/explain` offers ana a promotion to this region, and reports a missing approval.
 async fn check_explanation(run: &mut Run<'_>, region_id: u64) {
     let (Some(ana), Some(leader)) =
-        (api_client::caller(PERSON + region_id, "ana"), run.cluster.leader())
+        (api_client::caller(USER + region_id, "ana"), run.cluster.leader())
     else {
         return;
     };

@@ -75,13 +75,13 @@ async fn restore_streams_at(run: &Run<'_>, at: Duration) {
 
 /// Merges the forks twice, and checks that the second merge changes nothing and that every region counts all trades.
 async fn check_merge(run: &mut Run<'_>) {
-    let venue_knows = run.world.random_below(4) > 0;
-    run.world.state().venue.is_history_down = !venue_knows;
+    let has_history = run.world.random_below(4) > 0;
+    run.world.state().venue.is_history_down = !has_history;
     let Some((fates, trades)) = merge_forks(run).await else { return };
     run.result.occurred |= trades > 0;
     run.count("trades taken in", trades);
     run.count("rows left to people", fates.quarantined);
-    if !venue_knows {
+    if !has_history {
         let asked =
             run.query_leader(|m| m.reviews().values().any(|review| review.decided.is_none()));
         if fates.quarantined > 0 && asked != Some(true) {

@@ -43,7 +43,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let kind = *world.pick(&[Kind::Switchover, Kind::Failover]);
     let to = *world.pick(&other_regions(run.holder));
     // A switchover waits for its target to receive the barrier, so only the third region can lag.
-    let third = other_regions(run.holder).into_iter().find(|place| *place != to).unwrap_or(to);
+    let third =
+        other_regions(run.holder).into_iter().find(|region_id| *region_id != to).unwrap_or(to);
     let lagging = if kind == Kind::Switchover { third } else { *world.pick(&[to, third]) };
     world.trace(format_args!("{kind} to {to}, {lagging} falls behind"));
     let mut setup = RaceSetup { kind, to, lagging, third, raced_records: 0 };

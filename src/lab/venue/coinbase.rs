@@ -76,7 +76,7 @@ impl SimulatorSession {
                 _ => {}
             }
         }
-        self.has_side_channel |= request.channel == "heartbeats" && subscribe;
+        self.has_status_subscription |= request.channel == "heartbeats" && subscribe;
         let dashed = |index: &usize| PAIRS[*index].dashed_name();
         let all = json!({ "level2": Vec::from_iter(self.books.keys().map(dashed)),
             "market_trades": Vec::from_iter(self.trades.keys().map(dashed)) });

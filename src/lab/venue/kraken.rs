@@ -173,11 +173,11 @@ impl SimulatorSession {
         envelope: Envelope,
     ) -> SessionResult {
         let method = if subscribe { "subscribe" } else { "unsubscribe" };
-        if self.has_side_channel == subscribe {
+        if self.has_status_subscription == subscribe {
             let error = if subscribe { "Already subscribed" } else { "Subscription Not Found" };
             return self.send_response(envelope.refused(method, None, error)).await;
         }
-        self.has_side_channel = subscribe;
+        self.has_status_subscription = subscribe;
         let result = if subscribe {
             json!({"channel": "instrument", "snapshot": snapshot})
         } else {

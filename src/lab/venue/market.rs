@@ -223,7 +223,7 @@ impl SimulatedMarket {
     fn still_listed(&self, index: usize, numbers: Range<u64>) -> Range<u64> {
         let oldest =
             if self.exchange == Exchange::Kraken { 1 } else { self.first_from_id(index, 1) };
-        let start = numbers.start.max(oldest).max(self.lock().pairs[index].faults.horizon);
+        let start = numbers.start.max(oldest).max(self.lock().pairs[index].faults.oldest_listed);
         start..numbers.end.min(self.last_published(index) + 1)
     }
 

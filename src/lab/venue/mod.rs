@@ -169,10 +169,10 @@ async fn serve_websocket(
     shared: Arc<SimulatorState>,
     shutdown: CancellationToken,
 ) {
-    let mut movers = JoinSet::new();
+    let mut markets = JoinSet::new();
     for exchange in Exchange::ALL {
         let market = shared.market(exchange).clone();
-        movers.spawn(async move { market.run().await });
+        markets.spawn(async move { market.run().await });
     }
     let mut sessions = JoinSet::new();
     loop {

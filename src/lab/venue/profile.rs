@@ -55,7 +55,7 @@ impl MarketShape {
         match self {
             Self::Uniform { activity, .. } => activity,
             Self::Realistic { busy, .. } => {
-                let usual = realistic(exchange, pair);
+                let usual = realistic_activity(exchange, pair);
                 Activity { trade_every: usual.trade_every.map(|it| it / busy.max(1)), ..usual }
             }
         }
@@ -85,7 +85,7 @@ impl MarketShape {
     }
 }
 
-fn realistic(exchange: Exchange, pair: usize) -> Activity {
+fn realistic_activity(exchange: Exchange, pair: usize) -> Activity {
     let draw = seeded_hash(exchange as u64, 11, pair as u64);
     let second = Duration::from_secs(1);
     if pair < MODERATE_FROM {

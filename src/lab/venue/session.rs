@@ -69,7 +69,7 @@ pub struct SimulatorSession {
     /// For each subscribed pair, the schedule number of the last trade that was sent.
     pub trades: BTreeMap<usize, u64>,
     /// Whether the client subscribed to Kraken's instruments or to Coinbase's heartbeats.
-    pub has_side_channel: bool,
+    pub has_status_subscription: bool,
     /// The sequence number of the next Coinbase frame.
     pub sequence: u64,
     heartbeat_at: Instant,
@@ -103,7 +103,7 @@ pub async fn serve(
         number,
         books: BTreeMap::new(),
         trades: BTreeMap::new(),
-        has_side_channel: false,
+        has_status_subscription: false,
         sequence: 0,
         faults: FrameFaults::default(),
         delayed: VecDeque::new(),
@@ -284,7 +284,7 @@ impl SimulatorSession {
             Ok(MarketEvent::Book(frame)) => self.publish_book(&frame).await,
             Ok(MarketEvent::Trades(frame)) => self.publish_trades(&frame).await,
             Ok(MarketEvent::Listing(pair, listing_status))
-                if is_kraken && self.has_side_channel =>
+                if is_kraken && self.has_status_subscription =>
             {
                 let update = kraken::frames::instruments("update", &[(pair, listing_status)]);
                 self.send_response(update).await
@@ -414,7 +414,7 @@ impl SimulatorSession {
 
     async fn tick(&mut self) -> SessionResult {
         self.heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
-        if !self.has_side_channel && self.books.is_empty() && self.trades.is_empty() {
+        if !self.has_status_subscription && self.books.is_empty() && self.trades.is_empty() {
             let is_idle = Instant::now() > self.idle_at;
             return if is_idle { Err(SessionCloseReason::Shutdown) } else { Ok(()) };
         }

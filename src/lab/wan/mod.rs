@@ -122,7 +122,7 @@ impl Wan {
             let (Some(there), Some(back)) = (there, back) else {
                 return Err(WanError::NoPath { from, to });
             };
-            let way = PathPair { forward: there.clone(), back: back.clone() };
+            let path_pair = PathPair { forward: there.clone(), back: back.clone() };
             let named = format!("{from}>{to} {purpose}");
             let listener = listen(named.clone(), address).await?;
             let bound = listener.local_addr();
@@ -130,7 +130,7 @@ impl Wan {
                 bound.map_err(|source| WanError::Listen { purpose: named, address, source })?;
             let route = RouteStatus { purpose, listen: bound, target };
             shown.entry((from, to)).or_default().push(route);
-            routes.push((listener, target, way));
+            routes.push((listener, target, path_pair));
         }
         let control = match settings.control {
             Some(address) => Some(listen("control".into(), address).await?),

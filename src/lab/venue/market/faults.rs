@@ -66,7 +66,7 @@ impl SimulatedMarket {
             PairFault::SilentTrades => listed.faults.silent = now_us + 1..until_us,
             PairFault::RestartIds => listed.numbering.restart(listed.published + 1),
             PairFault::ForgetHistory => {
-                listed.faults.horizon = listed.published;
+                listed.faults.oldest_listed = listed.published;
                 if listed.faults.silent.contains(&now_us) {
                     let first = listed.schedule.last_at(listed.faults.silent.start - 1) + 1;
                     listed.faults.bad_rows.extend(first..listed.published);

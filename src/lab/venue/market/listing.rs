@@ -68,7 +68,7 @@ pub struct PairFaults {
     /// The period, in microseconds, whose trades are omitted from all streams.
     pub silent: Range<u64>,
     /// The schedule number of the oldest trade that clients can still fetch.
-    pub horizon: u64,
+    pub oldest_listed: u64,
     /// Trades that streams omit, and that REST lists with an unparsable quantity or not at all.
     pub bad_rows: BTreeSet<u64>,
 }

@@ -5,14 +5,14 @@ use crate::venue::shared::Counters;
 
 #[derive(Default)]
 pub struct FrameFaults {
-    books: Pending,
-    trades: Pending,
+    books: PendingFrameFaults,
+    trades: PendingFrameFaults,
     corrupt: u32,
 }
 
 /// The number of a channel's frames that each fault still applies to.
 #[derive(Default)]
-struct Pending {
+struct PendingFrameFaults {
     drop: u32,
     double: u32,
     swap: u32,
@@ -82,7 +82,7 @@ impl FrameFaults {
         [Some(text), again, pending.held.take()].into_iter().flatten().collect()
     }
 
-    fn pending_mut(&mut self, channel: VenueChannel) -> &mut Pending {
+    fn pending_mut(&mut self, channel: VenueChannel) -> &mut PendingFrameFaults {
         match channel {
             VenueChannel::Book => &mut self.books,
             VenueChannel::Trade => &mut self.trades,
