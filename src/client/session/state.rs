@@ -28,7 +28,7 @@ use cryptorun_platform::lock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -132,7 +132,7 @@ impl SessionState {
 
     /// Returns the lease on `scope`, if it is valid at this instant.
     pub fn holds(&self, scope: &ScopeId) -> Option<HeldLease> {
-        let table = lock(&self.table);
+        let table = self.table();
         let leases = table.leases.as_ref().filter(|_| table.suspended.is_none())?;
         let token = leases.may_act(scope, self.clock.boot().0)?;
         leases.held(scope).filter(|held| held.token == token)
@@ -146,7 +146,7 @@ impl SessionState {
 
     /// Stops acting under the scope's current token. Call it before sending the release or handover.
     pub fn relinquish(&self, scope: &ScopeId) {
-        let mut table = lock(&self.table);
+        let mut table = self.table();
         if let Some(leases) = &mut table.leases {
             leases.relinquish(scope);
         }
@@ -158,7 +158,7 @@ impl SessionState {
 
     /// Records that the cluster refused a release or handover, so that a later renewal may list the lease again.
     pub fn refused(&self, scope: &ScopeId, token: Token) {
-        if let Some(leases) = &mut lock(&self.table).leases {
+        if let Some(leases) = &mut self.table().leases {
             leases.undo_relinquish(scope, token);
         }
         self.notify_change();
@@ -168,7 +168,7 @@ impl SessionState {
     /// Sets or clears the reason for suspending leases. Setting it drops all leases, and none is held until it is
     /// cleared.
     pub fn suspend(&self, why: Option<String>) {
-        let mut table = lock(&self.table);
+        let mut table = self.table();
         if table.suspended == why {
             return;
         }
@@ -184,7 +184,7 @@ impl SessionState {
 
     /// Returns the reason why leases are suspended, if they are.
     pub fn suspended(&self) -> Option<String> {
-        lock(&self.table).suspended.clone()
+        self.table().suspended.clone()
     }
 
     /// Waits until leases are not suspended.
@@ -198,13 +198,13 @@ impl SessionState {
 
     /// Returns whether leases have expired because the cluster stopped responding.
     pub fn has_expired(&self) -> bool {
-        let (now, table) = (self.clock.boot().0, lock(&self.table));
+        let (now, table) = (self.clock.boot().0, self.table());
         table.leases.as_ref().is_some_and(|leases| leases.has_session_expired(now))
     }
 
     /// Records a newly opened session, which holds no leases yet.
     pub fn opened(&self, renewed: &Renewed, timing: Timing, limits: Limits) {
-        let mut table = lock(&self.table);
+        let mut table = self.table();
         let before = table.leases.as_ref().map(HeldLeases::cluster);
         table.leases = Some(HeldLeases::new(timing, renewed));
         (table.timing, table.limits) = (Some(timing), Some(limits));
@@ -220,19 +220,19 @@ impl SessionState {
 
     /// Records that the session has ended. Drops all leases, and a late response cannot restore their tokens.
     pub fn closed(&self) {
-        lock(&self.table).relinquish_all(&*self.clock);
+        self.table().relinquish_all(&*self.clock);
         self.notify_change();
     }
 
     /// Returns the sequence number to send. Call it before each renewal attempt; the first call records the send time.
     pub fn attempt(&self) -> u64 {
         let now = self.clock.boot().0;
-        lock(&self.table).leases.as_mut().map_or(0, |leases| leases.begin_attempt(now))
+        self.table().leases.as_mut().map_or(0, |leases| leases.begin_attempt(now))
     }
 
     /// Applies a renewal response. Returns whether it matched the outstanding renewal.
     pub fn answered(&self, renewed: &Renewed) -> bool {
-        let mut table = lock(&self.table);
+        let mut table = self.table();
         let counts = table.leases.as_mut().is_some_and(|leases| leases.apply_response(renewed));
         if counts {
             let now = self.clock.boot();
@@ -252,7 +252,7 @@ impl SessionState {
         let took = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         let rtt_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
         let sent_at = answered.saturating_sub(took);
-        let mut table = lock(&self.table);
+        let mut table = self.table();
         table.clock.add_sample(node.0, (sent_at, answered), rtt_us);
         let before = table.node_time.replace((WallTime(node.0 + took / 2), self.clock.boot()));
         drop(table);
@@ -286,17 +286,17 @@ impl SessionState {
     /// Records a time that a venue has reported, unless a later one is known.
     pub fn observe_venue_time(&self, at: WallTime) {
         if Some(at) > self.venue_time() {
-            lock(&self.table).venue_time = Some((at, self.clock.boot()));
+            self.table().venue_time = Some((at, self.clock.boot()));
         }
     }
 
     /// Returns the time by the venues' clocks, which is slightly late, or `None` until a venue has reported one.
     pub fn venue_time(&self) -> Option<WallTime> {
-        lock(&self.table).venue_time.map(|reading| self.extrapolate(reading))
+        self.table().venue_time.map(|reading| self.extrapolate(reading))
     }
 
     fn node_time(&self) -> Option<WallTime> {
-        lock(&self.table).node_time.map(|reading| self.extrapolate(reading))
+        self.table().node_time.map(|reading| self.extrapolate(reading))
     }
 
     /// Extrapolates an earlier reading of a wall clock to the present.
@@ -321,21 +321,21 @@ impl SessionState {
 
     /// Returns the periods during which this process believed that it held a lease.
     pub fn lease_history(&self) -> Vec<LeaseSpan> {
-        lock(&self.table).history.all()
+        self.table().history.all()
     }
 
     /// Returns this host's wall clock minus the cluster's time.
     pub fn clock_offset(&self) -> Offset {
-        lock(&self.table).clock.best().unwrap_or_default().reversed()
+        self.table().clock.best().unwrap_or_default().reversed()
     }
 
     pub fn timing(&self) -> Option<Timing> {
-        lock(&self.table).timing
+        self.table().timing
     }
 
     /// Returns how long ago the cluster last responded, or `None` if it never has.
     pub fn answered_ago(&self) -> Option<Duration> {
-        lock(&self.table).answered_at.map(|at| self.clock.boot() - at)
+        self.table().answered_at.map(|at| self.clock.boot() - at)
     }
 
     /// Returns whether the cluster has never responded, or no renewal has committed for as long as a lease lasts.
@@ -354,12 +354,12 @@ impl SessionState {
 
     /// Returns the reason why there is no session, if there is none and the reason is known.
     pub fn trouble(&self) -> Option<String> {
-        lock(&self.table).session_error.clone()
+        self.table().session_error.clone()
     }
 
     /// Records the reason why there is no session. Returns whether the reason is new and should be logged.
     pub fn in_trouble(&self, why: String) -> bool {
-        let mut table = lock(&self.table);
+        let mut table = self.table();
         table.session_error = Some(why.clone());
         table.causes.len() < CAUSES_MAX && table.causes.insert(why)
     }
@@ -493,5 +493,9 @@ impl SessionState {
 
     fn notify_change(&self) {
         self.changes.send_modify(|count| *count += 1);
+    }
+
+    fn table(&self) -> MutexGuard<'_, LeaseTable> {
+        lock(&self.table)
     }
 }
