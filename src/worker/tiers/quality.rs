@@ -35,8 +35,8 @@ pub struct IdEvidence {
 }
 
 impl IdEvidence {
-    /// Extends a proof of completeness over the ids in `held` that follow its last id without a gap. `newest` is the last
-    /// trade in `held`, if its time is known.
+    /// Extends a proof of completeness over the ids in `held` that follow its last id without a gap. `newest` is the
+    /// last trade in `held`, if its time is known.
     ///
     /// While a proof has no `last_id`, its time may be just the start of recording or a watermark, which proves nothing
     /// about earlier trades. The time of the first proven trade therefore replaces it, even if that is earlier. If all

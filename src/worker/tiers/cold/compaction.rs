@@ -113,7 +113,7 @@ fn merge(
     Ok(merged)
 }
 
-/// Selects files of one day to merge, totaling at most `bytes_left` bytes. Returns `None` if no day needs compaction. `files`
+/// Selects files of one day to merge, totaling at most `bytes_left`. Returns `None` if no day needs compaction. `files`
 /// must be sorted by day and then by row time.
 fn select_inputs(files: &[TableFile], now: WallTime, bytes_left: u64) -> Option<Vec<DataFile>> {
     let (today, quiet) =

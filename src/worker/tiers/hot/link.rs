@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A change of the push delay smaller than this does not trigger a new `State` message.
 const PUSH_DELAY_TOLERANCE_MS: u32 = 50;
 /// Maximum trades per message.
-const TRADES_PER_MESSAGE_MAX: usize = 2_000;
+const TRADES_MAX: usize = 2_000;
 
 /// Runs the link until either end closes it.
 pub async fn run(hot: &HotTier, venue: VenueId, region: &RegionName, duplex: Duplex) {
@@ -112,9 +112,7 @@ async fn send_updates(
             }
             due.extend(peer.take_due(&recent, now));
             due.retain(|trade| may_share(&trade.source));
-            out.extend(
-                due.chunks(TRADES_PER_MESSAGE_MAX).map(|some| LinkMessage::Trades(some.to_vec())),
-            );
+            out.extend(due.chunks(TRADES_MAX).map(|some| LinkMessage::Trades(some.to_vec())));
             let complete = peer.take_new_watermarks(&recent).into_iter();
             let complete = complete.filter(|(source, _)| may_share(source));
             out.extend(complete.map(|(source, at_us)| LinkMessage::Complete { source, at_us }));

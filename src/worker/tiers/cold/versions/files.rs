@@ -134,7 +134,8 @@ pub(super) fn put(
             [bytes, rows, first_us, last_us].map(|it| it.cast_signed());
         let ((least, most), csv_of) = (symbols.clone().unzip(), csv_of.map(|it| it.0));
         let merged = version.rewrites_files();
-        let values = (table, date, hash.0, at, merged, bytes, rows, first, last, least, most, csv_of);
+        let values =
+            (table, date, hash.0, at, merged, bytes, rows, first, last, least, most, csv_of);
         tx.prepare_cached(&put)?.execute(values)?;
     }
     Ok(())
@@ -245,9 +246,13 @@ impl SqliteStore<VersionTable> {
         Ok(self.removal_of(table, file)?.is_some())
     }
 
-    /// Returns when a file was removed ([`NOT_REPLACED`] for a live file) and whether it is lost, or `None` for an unknown
-    /// file.
-    fn removal_of(&self, table: &str, file: &DataFile) -> Result<Option<(WallTime, bool)>, StoreError> {
+    /// Returns when a file was removed ([`NOT_REPLACED`] for a live file) and whether it is lost, or `None` for an
+    /// unknown file.
+    fn removal_of(
+        &self,
+        table: &str,
+        file: &DataFile,
+    ) -> Result<Option<(WallTime, bool)>, StoreError> {
         let last = "SELECT until, lost FROM file WHERE name = ?1 AND date = ?2 AND hash = ?3
                     ORDER BY until DESC LIMIT 1";
         let read = |row: &Row<'_>| Ok((WallTime(unsigned(row, 0)?), row.get(1)?));
