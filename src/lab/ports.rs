@@ -4,8 +4,9 @@ use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
-/// The ports that [`reserve_free_block`] searches. Linux's ephemeral ports begin after them.
-const FREE_PORT_RANGE: std::ops::Range<u16> = 24_000..32_768;
+/// The ports that [`reserve_free_block`] searches: below those of the demo and the Python scenarios, and below
+/// the ephemeral ports, which any outgoing connection may take.
+const FREE_PORT_RANGE: std::ops::Range<u16> = 11_000..17_000;
 
 /// A range of loopback ports that were all free when it was created, handed out one at a time.
 #[derive(Debug)]
@@ -92,8 +93,10 @@ pub fn reserve_free_block(count: u16) -> Result<(u16, TcpListener), PortError> {
 /// Finds the process that uses `port`, by matching the socket inodes in `/proc/net` against each process's file
 /// descriptors.
 fn find_port_owner(port: u16) -> PortOwner {
-    let inodes: Vec<String> =
-        ["/proc/net/tcp", "/proc/net/tcp6"].iter().flat_map(|table| socket_inodes(table, port)).collect();
+    let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
+        .iter()
+        .flat_map(|table| socket_inodes(table, port))
+        .collect();
     let process = fs::read_dir("/proc").ok().and_then(|entries| {
         entries.flatten().find_map(|entry| {
             let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
