@@ -5,8 +5,8 @@
 //! benchmarked read fetches one scope.
 
 use crate::failover::{ATTEMPT_TIMEOUT, Probe};
-use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
 use crate::http2::{CLIENTS_PER_CONNECTION, RequestEncoding, SharedConnection};
+use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
 use crate::{BenchError, BoxError, ResultExt};
 use bytes::Bytes;
 use clap::Args;
@@ -18,8 +18,9 @@ use cryptorun_core::model::slo::Level;
 use cryptorun_core::wire::{
     ClusterStatus, InitRequest, OpenSessionRequest, RenewRequest, ScopeStatus, TransferRequest,
 };
-use cryptorun_lab::demo::{CLUSTER, DemoOptions, Lab, REGIONS, RegionLinks};
-use cryptorun_lab::ports::PortBlock;
+use cryptorun_lab::demo::layout::PORT_COUNT;
+use cryptorun_lab::demo::{BASE_PORT, CLUSTER, DemoOptions, Lab, REGIONS, RegionLinks};
+use cryptorun_lab::ports::reserve_free_block;
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::https::{HttpError, HttpsClient, Request, Response};
@@ -30,9 +31,9 @@ use cryptorun_platform::tls::{ClientTls, Expect, Protocol, TlsFiles, TlsStore};
 use futures_util::future::select_all;
 use hyper::Method;
 use serde::Serialize;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// The region of the leader and the clients.
@@ -63,16 +64,14 @@ pub struct BenchLabArgs {
     /// The cryptorun binary [default: the one next to this program]
     #[arg(long, default_value_os_t = default_program(), hide_default_value = true)]
     pub program: PathBuf,
-    /// First port of the range to use [default: the first free range from 19400]
-    #[arg(long, default_value_t = free_base_port(), hide_default_value = true)]
-    pub base_port: u16,
+    /// First port of the range to use [default: a free range]
+    #[arg(long)]
+    pub base_port: Option<u16>,
 }
 
-/// Returns the start of the first range of free ports that fits a lab and etcd.
-fn free_base_port() -> u16 {
-    let is_free = |base: &u16| PortBlock::take(*base, 100).is_ok();
-    (19_400..30_000).step_by(100).find(is_free).unwrap_or(19_400)
-}
+/// A block of free ports that stays reserved for this process's labs, or `None` if there is none.
+static FREE_PORTS: LazyLock<Option<(u16, TcpListener)>> =
+    LazyLock::new(|| reserve_free_block(PORT_COUNT).ok());
 
 /// Returns the `cryptorun` binary next to this program, which is built with the same profile.
 fn default_program() -> PathBuf {
@@ -82,7 +81,10 @@ fn default_program() -> PathBuf {
 impl BenchLabArgs {
     /// Returns lab options that use the subdirectory `name`.
     pub fn lab(&self, name: &str) -> DemoOptions {
-        DemoOptions::lab(self.program.clone(), self.data.join(name), self.base_port)
+        // Without a free block, the lab fails on the default ports, and names the process that has one of them.
+        let base_port =
+            self.base_port.or_else(|| Some(FREE_PORTS.as_ref()?.0)).unwrap_or(BASE_PORT);
+        DemoOptions::lab(self.program.clone(), self.data.join(name), base_port)
     }
 }
 

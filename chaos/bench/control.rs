@@ -109,7 +109,7 @@ async fn run_on_loopback(options: &Options) -> Result<Vec<Row>, BenchError> {
 }
 
 async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec<Row>, BenchError> {
-    let peer = Etcd::start_in_lab(&ours.lab, options.lab_args.base_port).await?;
+    let peer = Etcd::start_in_lab(&ours.lab).await?;
     let kinds = [
         Workload {
             group: RowGroup::Write,

@@ -1,22 +1,21 @@
 //! Runs a three-member etcd cluster on loopback with default settings and no TLS, and builds load clients for its JSON
 //! gateway and gRPC API.
 
-use crate::failover::{ATTEMPT_TIMEOUT, Probe};
-use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
 use crate::cluster::{pids_of, write_bytes};
+use crate::failover::{ATTEMPT_TIMEOUT, Probe};
 use crate::http2::{CLIENTS_PER_CONNECTION, RequestEncoding, SharedConnection, encode_grpc};
+use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
 use crate::{BenchError, ResultExt};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use cryptorun_lab::demo::layout::Lab;
+use cryptorun_lab::demo::layout::{Lab, PORT_COUNT};
 use cryptorun_lab::http;
-use cryptorun_lab::ports::PortBlock;
-use cryptorun_lab::protocol::Addresses;
+use cryptorun_lab::ports::{PortBlock, reserve_free_block};
 use cryptorun_lab::supervisor::ChildSettings;
 use serde_json::{Value, json};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -32,6 +31,8 @@ pub struct Etcd {
     leader: SocketAddr,
     /// Process name and client address of each member.
     members: Vec<(String, SocketAddr)>,
+    /// Keeps other labs off the ports of a member that is down.
+    _reservation: TcpListener,
 }
 
 /// Returns the installed etcd version, or `None` if etcd is not installed.
@@ -41,17 +42,15 @@ pub fn installed_version() -> Option<String> {
     text.lines().next()?.strip_prefix("etcd Version: ").map(str::to_owned)
 }
 
-/// Offset of etcd's ports from the base port. The lab uses the first 64.
-const PORT_OFFSET: u16 = 64;
-
 impl Etcd {
     /// Starts three members under the lab's supervisor, and waits until they have elected a leader. Returns `None` if
     /// etcd is not installed.
-    pub async fn start_in_lab(lab: &Lab, base_port: u16) -> Result<Option<Self>, BenchError> {
+    pub async fn start_in_lab(lab: &Lab) -> Result<Option<Self>, BenchError> {
         if installed_version().is_none() {
             return Ok(None);
         }
-        let mut ports = PortBlock::take(base_port + PORT_OFFSET, 8).context("ports for etcd")?;
+        let (base_port, _reservation) = reserve_free_block(PORT_COUNT).context("ports for etcd")?;
+        let mut ports = PortBlock::take(base_port, 6).context("ports for etcd")?;
         let mut next = || ports.next_address().context("etcd");
         let mut members = Vec::new();
         for n in 1..=3 {
@@ -68,7 +67,7 @@ impl Etcd {
             lab.supervisor.start(child).await.context("etcd")?;
         }
         let leader = wait_for_leader(&by_address).await?;
-        Ok(Some(Self { pids: pids_of(lab, "etcd"), leader, members: by_address }))
+        Ok(Some(Self { pids: pids_of(lab, "etcd"), leader, members: by_address, _reservation }))
     }
 
     /// Returns the leader's process name, and for each follower a probe that retries a put until it is acknowledged.
@@ -173,18 +172,7 @@ fn member_settings(
         ("--log-level", "warn".to_owned()),
     ];
     let args = pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
-    ChildSettings {
-        name,
-        role: "etcd".into(),
-        region: None,
-        program: PathBuf::from("etcd"),
-        args,
-        env: Vec::new(),
-        addresses: Addresses::new(),
-        restart: false,
-        stop_order: 0,
-        grace: Duration::from_secs(10),
-    }
+    ChildSettings { restart: false, ..ChildSettings::new(&name, "etcd", "etcd", args) }
 }
 
 /// Waits for an election and returns the leader's client address.

@@ -81,7 +81,7 @@ async fn kill_leaders(
     options: &Options,
     ours: &BenchCluster,
 ) -> Result<(Times, Times), BenchError> {
-    let mut peer = Etcd::start_in_lab(&ours.lab, options.lab_args.base_port).await?;
+    let mut peer = Etcd::start_in_lab(&ours.lab).await?;
     let supervisor = &ours.lab.supervisor;
     let (mut own, mut others) = (Vec::new(), Vec::new());
     for round in 0..options.rounds {

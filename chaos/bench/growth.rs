@@ -54,7 +54,7 @@ impl AllowedGrowth {
 type RowSpec<T> = (&'static str, AllowedGrowth, T);
 
 /// Returns the rows for `specs`, each with the medians of the samples of both sizes.
-fn median_rows<M>(specs: Vec<RowSpec<fn(&M) -> f64>>, samples: &[Vec<M>]) -> Vec<Row> {
+fn median_rows<M>(specs: Vec<RowSpec<impl Fn(&M) -> f64 + Copy>>, samples: &[Vec<M>]) -> Vec<Row> {
     let values =
         |metric| [0, 1].map(|size: usize| median(samples[size].iter().map(metric).collect()));
     let row =

@@ -239,9 +239,10 @@ impl LeaseModel {
 
     /// Returns whether no two sessions hold a lease with the same token.
     fn one_session_per_token(&self, state: &State) -> bool {
-        let held = state.processes.iter().filter_map(|it| it.leases.as_ref()?.held(&self.scope));
+        let mut held =
+            state.processes.iter().filter_map(|it| it.leases.as_ref()?.held(&self.scope));
         let mut tokens = BTreeSet::new();
-        held.into_iter().all(|held| tokens.insert(held.token))
+        held.all(|held| tokens.insert(held.token))
     }
 
     fn open_immediately(&self, state: &mut State, process: usize) {

@@ -4,7 +4,6 @@
 use crate::faults::after_power_cut;
 use crate::spawn::task_writer;
 use crate::world::World;
-use cryptorun_platform::disk::Disk;
 use cryptorun_raft::probe::{self, DurabilityClaim};
 use std::path::Path;
 use std::sync::Arc;

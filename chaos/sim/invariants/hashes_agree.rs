@@ -13,7 +13,7 @@ pub struct HashesAgree {
 impl Invariant for HashesAgree {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let (node, index, hash) = match event {
-            Event::Applied { node, seen } => (*node, seen.log_id.index, seen.hash),
+            Event::Applied { node, seen, .. } => (*node, seen.log_id.index, seen.hash),
             Event::Installed { node, index, hash } => (*node, *index, *hash),
             _ => return Ok(()),
         };
