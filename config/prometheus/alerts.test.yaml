@@ -508,6 +508,15 @@ tests:
           - { labels: '{alertname="CryptorunColdLag"}', value: 1 }
           - { labels: '{alertname="CryptorunColdLagCritical"}', value: 1 }
       - *cleared
+  - name: a critical share of a quiet pair's trades does not page
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_missing_ratio{tier="hot",region="us-east-1"}', values: '0x9 0.2x39 0x99' }
+      - { series: 'cryptorun_missing_trades{region="us-east-1"}', values: '0x9 9x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunGaps"}', value: 1 }] }
+      - *cleared
   - name: a high share of missing trades
     interval: 1m
     input_series:
@@ -520,6 +529,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'cryptorun_missing_ratio{tier="hot",region="us-east-1"}', values: '0x9 0.02x39 0x99' }
+      - { series: 'cryptorun_missing_trades{region="us-east-1"}', values: '0x9 10x39 0x99' }
     promql_expr_test:
       - *silent
       - eval_time: 47m

@@ -169,7 +169,10 @@ groups:
           do: "cryptorun hot gaps lists them; no other region or venue has supplied them yet"
           runbook: docs/runbooks/feed-fails.md
       - alert: CryptorunGapsCritical
-        expr: max by (region) (cryptorun_missing_ratio{tier="hot"}) > 0.01 unless on (region) cryptorun_region_drained == 1
+        # One trade can be over 1 % of a quiet pair's. CryptorunGaps reports such a gap without a page.
+        expr: >-
+          max by (region) (cryptorun_missing_ratio{tier="hot"}) > 0.01
+          unless on (region) (cryptorun_region_drained == 1 or sum by (region) (cryptorun_missing_trades) < 10)
         for: 1m
         labels: { severity: page }
         annotations: *gaps

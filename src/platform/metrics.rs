@@ -63,6 +63,8 @@ families! {
     Gauge replication_lag_seconds = "cryptorun_replication_lag_seconds" ["tier", "region", "source"];
     /// Fraction of the expected trades or files of a tier that a region is missing.
     Gauge missing_ratio = "cryptorun_missing_ratio" ["tier", "region"];
+    /// Number of recent trades that a region is missing and can still fetch.
+    Gauge missing_trades = "cryptorun_missing_trades" ["region"];
     /// 1 while a venue reports maintenance to a region's worker.
     Gauge venue_maintenance = "cryptorun_venue_maintenance" ["region", "venue"];
     /// Time remaining in a pause of REST requests that a venue asked for.

@@ -74,6 +74,7 @@ pub fn export(worker: &WorkerState) {
         export_feeds(&state, page);
         export_event_log(&state, page);
         export_service_levels(&state, page);
+        let mut missing_in_region = 0;
         for view in state.hot.streams() {
             let venue = view.source.venue.as_str();
             let lag = state.hot.lag(&view.source);
@@ -81,7 +82,9 @@ pub fn export(worker: &WorkerState) {
             *longest = lag.max(*longest);
             let (missing, all) = missing_trades(&view);
             record_missing(Tier::Hot, missing, all);
+            missing_in_region = missing.saturating_add(missing_in_region);
         }
+        page.missing_trades.set([own], missing_in_region as f64);
         for (venue, lag) in lags {
             page.replication_lag_seconds.set([Tier::Hot.as_str(), own, venue], lag.as_secs_f64());
         }

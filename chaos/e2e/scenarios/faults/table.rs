@@ -277,7 +277,7 @@ fn rate_limited(name: &'static str, ban: bool) -> Fault {
     // Every region loses the same trades, so each region needs the REST API immediately.
     let lose = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
     // The gap stays open until the rate limit ends, and its relative size depends on the affected pair.
-    let may_fire = &["CryptorunGaps", "CryptorunGapsCritical", "CryptorunRecoveryOverdue"];
+    let may_fire = &["CryptorunGaps", "CryptorunRecoveryOverdue"];
     let alerts = Alerts { may_fire, ..Alerts::only("CryptorunVenueRateLimit binance", LONG_MS) };
     Fault::at_venue(name, once(limit).chain(clients_of(Binance).map(lose)))
         .alerts(alerts.allowing_stale(Binance, None))
