@@ -19,6 +19,7 @@ use cryptorun_core::model::command::{Command, NotificationResult};
 use cryptorun_core::model::notify::{CallKey, Event, PendingDelivery};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::NoticeSent;
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -144,9 +145,7 @@ async fn attempt_delivery(
     let now = service.boot_time();
     let wait = match delivery {
         Ok(()) => POLL_INTERVAL,
-        Err(_) => {
-            INITIAL_BACKOFF.saturating_mul(1 << tries.saturating_sub(1).min(6)).min(MAX_BACKOFF)
-        }
+        Err(_) => exponential_delay(INITIAL_BACKOFF, tries.saturating_sub(1), MAX_BACKOFF),
     };
     (key, DeliveryState { tries, delivered: delivery.is_ok(), not_before: now + wait })
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::random::Random;
 
@@ -17,11 +18,6 @@ pub fn backoff(failures: u32, random: &dyn Random) -> Duration {
     let cap = exponential_delay(BACKOFF_FIRST, failures - 1, BACKOFF_MAX);
     let nanos = u64::try_from(cap.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(random.below(nanos))
-}
-
-/// Returns `first` doubled for each earlier failure, up to `max`.
-pub fn exponential_delay(first: Duration, failures: u32, max: Duration) -> Duration {
-    first.saturating_mul(2u32.saturating_pow(failures)).min(max)
 }
 
 /// A token bucket that holds `burst` tokens and gains one per `every`. Venues ban addresses that exceed their limits.

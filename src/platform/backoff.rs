@@ -1,9 +1,14 @@
-//! Bounded exponential backoff with jitter.
+//! Bounded exponential backoff, with or without jitter.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::random::Random;
+
+/// Returns `first` doubled for each earlier failure, up to `max`.
+pub fn exponential_delay(first: Duration, failures: u32, max: Duration) -> Duration {
+    first.saturating_mul(2u32.saturating_pow(failures)).min(max)
+}
 
 /// Retry delay that doubles from `first` up to `max`. Each wait is drawn at random from the upper half of the current
 /// delay, so that clients that failed together do not retry together.

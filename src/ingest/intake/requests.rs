@@ -3,9 +3,9 @@
 use super::{ACK_TIMEOUT, Actions, EndReason, Intake, IntakeAction, Now};
 use crate::feed::ConnectionPhase;
 use crate::model::Symbol;
-use crate::pace::exponential_delay;
 use crate::stream::{Stream, SubscriptionFailure, SubscriptionRequest};
 use crate::venue::Channel;
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 

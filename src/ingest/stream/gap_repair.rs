@@ -5,10 +5,10 @@ use crate::feed::{Fact, FeedEvent, FeedGap, Via};
 use crate::ids::IdSet;
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::IdRange;
-use crate::pace::exponential_delay;
 use crate::rest::Priority;
 use crate::sequence::SeriesAssignment;
 use crate::venue::{TradeCursor, TradePage, VenueAdapter};
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 

@@ -9,11 +9,11 @@ use super::gap_repair::{REPAIR_WAIT, REPAIR_WAIT_MAX};
 use crate::feed::{Fact, FeedEvent, Via};
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{IdRange, Trade};
-use crate::pace::exponential_delay;
 use crate::rest::Priority;
 use crate::sequence::{SeriesAssignment, TradeMark};
 use crate::series::{self, SERIES_SPAN};
 use crate::venue::{TradePage, VenueAdapter};
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 
 /// A suspected restart is dismissed after this many REST responses that do not confirm it.

@@ -1,8 +1,8 @@
 //! A pair's subscription to one channel: requested, acknowledged, or set aside and retried.
 
 use super::Stream;
-use crate::pace::exponential_delay;
 use crate::venue::Channel;
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 

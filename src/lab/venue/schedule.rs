@@ -42,6 +42,7 @@ pub struct SimulatedTrade {
     pub qty: i64,
     /// Whether the taker was the buyer.
     pub buy: bool,
+    /// Whether the taker sent a market order instead of a limit order.
     pub market: bool,
 }
 

@@ -3,7 +3,6 @@
 //! A store is repaired from its own rows if they allow it. Otherwise it is rebuilt from the log, from another region,
 //! or, if no other region keeps the scope, from the rows that can still be read.
 
-use crate::ingest::pace::exponential_delay;
 use crate::replication::peers::FetchError;
 use crate::replication::protocol::{self, ROWS, RowsRequest};
 use crate::scope::validation::{PeerRegions, Validator};
@@ -12,6 +11,7 @@ use crate::storage::fenced_log::store::StoreFault;
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, rest_for};
 use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::Clock;
 use std::sync::Arc;

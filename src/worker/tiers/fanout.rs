@@ -8,7 +8,6 @@ mod tests;
 
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::model::{Source, Symbol, Trade};
-use crate::ingest::pace::exponential_delay;
 use crate::replication::access::Denied;
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent};
 use crate::tiers::hot::{self, HotTier};
@@ -17,6 +16,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::HotTrade;
 use cryptorun_fanout::{Broker, BrokerError, BrokerMessage, BrokerTarget};
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::metrics::Metrics;
 use serde::Serialize;
 use std::error::Error;
