@@ -1,7 +1,9 @@
 //! HTTP/2 client of the load generator. Multiplexes JSON or gRPC requests over one connection.
+//!
+//! It uses `h2` directly, because the generator's CPU cost is part of the method: it shares its cores with the servers.
 
-use crate::load::{LoadRequest, ServerEndpoint};
 use crate::http1::{self, Stream};
+use crate::load::{LoadRequest, ServerEndpoint};
 use crate::{BenchError, BoxError, ResultExt};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;

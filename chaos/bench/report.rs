@@ -1,7 +1,7 @@
 //! Aggregates benchmark rounds into medians, and formats them as a table with ratios and thresholds.
 
-use crate::load::LoadResult;
 use crate::host::load_average;
+use crate::load::LoadResult;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ pub struct Row {
     pub ours: MedianMetrics,
     pub peer: Option<MedianMetrics>,
     pub ratios: Option<Ratios>,
+    /// The threshold that this row must meet, if it has one.
     pub floor: Option<PerfThreshold>,
 }
 
@@ -48,6 +49,7 @@ pub struct PerfThreshold {
 /// The results of a `control` benchmark run and the host's conditions.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
+    /// The name and version of the system that cryptorun is compared with.
     pub peer: Option<String>,
     pub rounds: usize,
     pub seconds: u64,

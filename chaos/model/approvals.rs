@@ -65,7 +65,7 @@ fn limits() -> Limits {
     }
 }
 
-/// The certificate name and the human behind each identity. The last is a second certificate of the first human, which
+/// The certificate name and the user behind each identity. The last is a second certificate of the first user, which
 /// only a mutant's configuration includes.
 pub const IDENTITIES: [(&str, &str); 4] =
     [("ana", "ana"), ("ben", "ben"), ("eve", "eve"), ("ana-2", "ana")];
@@ -104,7 +104,7 @@ fn position(records: u64) -> Position {
 pub struct Request {
     pub id: u64,
     pub to: usize,
-    /// The humans who approved, each with the scope's assignment version at the time of approval.
+    /// The users who approved, each with the scope's assignment version at the time of approval.
     pub approvers: BTreeSet<(&'static str, u64)>,
     /// Number of waits since the request was opened, on LogTime and on the wall clock.
     pub age: (u8, u8),

@@ -136,6 +136,7 @@ pub struct Reply {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Process {
     pub rate: Rate,
+    /// Whether the process has asked to open its session and awaits the response.
     pub opening: bool,
     pub leases: Option<Digested<HeldLeases>>,
     /// The held leases as they were before the outstanding renewal was sent. Used only by a mutant.

@@ -298,7 +298,7 @@ impl Cluster {
         self.replace_worker_disk(region_id, SimDisk::default(), "wiped");
     }
 
-    /// Gives a crashed worker another disk, which loses the data on its own. `how` is for the trace.
+    /// Replaces a crashed worker's disk and counts the old one as lost. `how` names the fault in the trace.
     pub fn replace_worker_disk(&mut self, region_id: u64, disk: SimDisk, how: &str) {
         let (Some(host), worker) = (self.workers.get_mut(&region_id), WORKER + region_id) else {
             return;

@@ -111,7 +111,7 @@ pub enum Event<'a> {
     End { machine: &'a Machine },
 }
 
-/// The description of a failed check.
+/// The description of a failed check, which is only ever printed.
 pub type Violation = String;
 
 /// A property that must hold throughout a run.

@@ -5,7 +5,7 @@
 //! by cutting its I/O, like a power failure. Each file under `invariants/` checks one invariant at every event, and
 //! each invariant has [`mutants`] that it must catch.
 //!
-//! Start with [`world`], then `cluster` (the schedule), `nemesis` (faults), `node` and `worker` (processes), `market`
+//! Start with [`world`], then `cluster` (the schedule), `nemesis` and `faults`, `node` and `worker` (processes), `market`
 //! and `venue` (market data), `workload` and `reader` (clients), [`invariants`] and [`tally`] (coverage).
 //! [`diagnosis`], [`boundaries`] and [`stories`] are directed tests, which follow a script instead of injecting random
 //! faults.

@@ -41,16 +41,20 @@ enum Recovery {
     Start(u64),
     Thaw(u64),
     Reconnect(&'static str),
+    /// Ends message loss, duplication and delay, but not link cuts.
     Network,
     /// Repairs the disk at this address. For a full disk, also holds the change count from which its writes fail.
     Disk(u64, Option<u64>),
     ReconnectVenue(u64),
+    /// Makes the venue's history available again.
     History,
+    /// Lets the venue's streams carry trades again.
     Streams,
     /// Restarts a worker with all symbols.
     Symbols(u64),
     WallClock(u64),
     ClockRate(u64),
+    /// Cuts the link between two regions; the last field is the number of cuts that follow.
     FlapOn(u64, u64, u64),
     FlapOff(u64, u64, u64),
 }

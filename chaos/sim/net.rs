@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The number of messages that a stream buffers in each direction, on each side of the link.
 const STREAM_BOUND: usize = 64;
-/// The kind of the stream that compares event logs; each venue's stream has a higher one.
+/// The lowest stream kind of the hot tier. It compares event logs; the higher kinds carry the venues' trades.
 const FIRST_HOT_STREAM: u8 = 14;
 
 /// The outgoing peer transport of one process lifetime.

@@ -139,7 +139,7 @@ pub const SUMMARY_COUNTERS: &[&str] = &[
     "promotions",
 ];
 
-/// Counters by name, and minimum values by name.
+/// A run's coverage: event counts by name, and the minimum of each measured value by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally(pub BTreeMap<&'static str, u64>, pub BTreeMap<&'static str, u64>);
 

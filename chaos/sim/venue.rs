@@ -1,7 +1,7 @@
 //! One region's connection to the simulated venue: a stream and a history over [`crate::market`].
 //!
-//! Sequencing, gap repair, confirmation and watermarks are the product's own [`Stream`]. This file stands in for
-//! sockets and frames.
+//! Sequencing, gap repair, confirmation and watermarks are the product's own [`Stream`]. This file replaces only
+//! the sockets and frames.
 
 use crate::market::{self, PRICE_SCALE, QTY_SCALE};
 use crate::world::World;

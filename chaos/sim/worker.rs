@@ -254,7 +254,7 @@ impl WorkerHandle {
         market::sources().into_iter().map(received).collect()
     }
 
-    /// Returns why the process would exit, if it would.
+    /// Returns the fatal error that would make the real process exit, if one has occurred.
     pub fn failure(&self) -> Option<String> {
         let mut running = lock(&self.running);
         running.as_mut()?.failure().now_or_never().map(|error| error.to_string())

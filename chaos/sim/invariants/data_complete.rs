@@ -1,5 +1,5 @@
-//! Invariant: data that is served as complete equals the venue's own list, and no trade is missing before the time from
-//! which the data's age is counted. After healing, every region has every trade that any region or the venue still has,
+//! Invariant: data that is served as complete equals the venue's own list, and no trade is missing before the time up
+//! to which the data is reported as proven. After healing, every region has every trade that any region or the venue still has,
 //! from the first trade that any region received, and serves it as complete.
 //!
 //! Unlike the other invariants, this one polls: [`watch`] samples each worker during the faults, and [`after_healing`]

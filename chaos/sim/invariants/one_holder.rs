@@ -21,6 +21,7 @@ const SLACK: Duration = Duration::from_millis(45);
 #[derive(Default)]
 pub struct OneHolder {
     deadlines: BTreeMap<u64, (Token, Duration)>,
+    /// The token of the newest grant.
     granted: Token,
     /// The token, holder and expiry of the lease, as of the previous entry.
     lease: Option<(Token, SessionKey, LogTime)>,

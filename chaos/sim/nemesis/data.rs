@@ -125,7 +125,7 @@ impl Nemesis {
         self.schedule_in(5000, 40_000, Recovery::History);
     }
 
-    /// Stops the trades on every region's stream, while the connections' time goes on.
+    /// Stops the trades on every region's stream, while the connections stay up and their watermarks advance.
     fn silence_streams(&mut self) {
         self.world.trace(format_args!("the venue's streams carry no trades"));
         self.world.tally("streams_silent");
@@ -133,7 +133,7 @@ impl Nemesis {
         self.schedule_in(10_000, 50_000, Recovery::Streams);
     }
 
-    /// Removes all but the latest trade of each symbol from the venue's history, for good.
+    /// Removes all but the latest trade of each symbol from the venue's history, permanently.
     fn forget_trades(&mut self) {
         self.world.trace(format_args!("the venue forgets its trades"));
         self.world.tally("history_forgotten");

@@ -22,7 +22,8 @@ pub(crate) struct ServedCompleteness {
 }
 
 impl Reader {
-    /// Checks every claim about the candles, whose trades are `counted`, and about the `logged` trades.
+    /// Checks the completeness that the worker reports against the trades in its candles (`counted`) and in its event
+    /// log (`logged`).
     pub async fn served(
         &self,
         counted: &SourceIds,
