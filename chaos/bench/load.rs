@@ -6,8 +6,8 @@
 //! shares its cores with the servers, so it uses the minimal HTTP client in `http1.rs`.
 
 use crate::host::cpu_us;
-use crate::http2::{Http2Client, SharedConnection};
 use crate::http1::Http1Client;
+use crate::http2::{Http2Client, SharedConnection};
 use crate::{BenchError, ResultExt};
 use bytes::Bytes;
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};

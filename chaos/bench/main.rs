@@ -2,6 +2,7 @@
 //!
 //! Results are reported as ratios, which depend less on the host and its load (`docs/performance.md`).
 
+mod cluster;
 mod control;
 mod copying;
 mod etcd;
@@ -9,15 +10,14 @@ mod events;
 mod failover;
 mod feed;
 mod growth;
+mod host;
+mod http1;
+mod http2;
 mod leases;
 mod links;
 mod load;
-mod host;
-mod cluster;
 mod report;
-mod http2;
 mod validation;
-mod http1;
 
 use clap::{Parser, Subcommand};
 use cryptorun_platform::tls::error_chain;

@@ -5,6 +5,7 @@
 //!
 //! Start with [`cluster`], then [`clock`], [`lease`], [`sinks`], [`approvals`], [`mutants`], [`cases`] and [`report`].
 
+pub mod approvals;
 pub mod cases;
 pub mod clock;
 pub mod cluster;
@@ -12,7 +13,6 @@ pub mod digest;
 pub mod facts;
 pub mod lease;
 pub mod mutants;
-pub mod approvals;
 pub mod report;
 pub mod setup;
 pub mod sinks;

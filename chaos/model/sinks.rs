@@ -7,8 +7,8 @@
 //! Only LogTime advances, in turns of half the lease expiry time. Each worker that is not silent renews once per turn.
 
 mod explore;
-mod worker;
 mod trace;
+mod worker;
 
 use crate::cluster::{Applier, Cluster, Step, TimeOffset};
 use crate::digest::Digested;

@@ -128,7 +128,8 @@ impl DamageCounts {
         let tables = tiers::trades_tables(&world.lab, world.ana()).await?;
         for table in tables.iter().filter(|table| table.region.as_str() == region) {
             let files = tiers::table_files(Path::new(&table.folder))?;
-            for ((file, _), damage) in files.iter().take(3 * FILES_PER_DAMAGE_KIND).zip((0..3).cycle())
+            for ((file, _), damage) in
+                files.iter().take(3 * FILES_PER_DAMAGE_KIND).zip((0..3).cycle())
             {
                 match damage {
                     0 => fs::remove_file(file)?,

@@ -2,7 +2,7 @@
 
 use crate::Arguments;
 use crate::verdict::{begin_case, check, check_invariant, ok_or_fail};
-use crate::world::{cold, Baseline, LabConfig, World, launch, warm_eu};
+use crate::world::{Baseline, LabConfig, World, cold, launch, warm_eu};
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{Fate, Journal, JournalRange};

@@ -125,7 +125,8 @@ pub async fn find_lost_writes(
 async fn look_up(world: &World, key: &str, ack: WriteAck, wait_index: u64) -> Result {
     let path = format!("/v1/requests/{key}?consistency=stale&wait_index={wait_index}");
     for (node, region) in REGIONS.iter().enumerate() {
-        let found = world.ana().get_from_node::<RecordedRequest>(node, &path).await.map(|it| it.index);
+        let found =
+            world.ana().get_from_node::<RecordedRequest>(node, &path).await.map(|it| it.index);
         if !found.as_ref().is_ok_and(|at| *at == ack.index || ack.retried && *at < ack.index) {
             return fail(format!(
                 "{key} was acknowledged at {}, {region} has {found:?}",

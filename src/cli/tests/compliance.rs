@@ -1,8 +1,8 @@
 //! Tests of `compliance residency`.
 
 use super::fixtures;
-use super::rendering::sessions;
 use super::harness::{MockCluster, run, serve};
+use super::rendering::sessions;
 use cryptorun_core::wire::SessionStatus;
 use cryptorun_view::exit::Exit;
 

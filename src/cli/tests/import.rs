@@ -1,7 +1,7 @@
 //! Tests of `cold import`.
 
-use super::rendering::sessions;
 use super::harness::{MockCluster, Node, assert_contains, run};
+use super::rendering::sessions;
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::routing::{get, post};

@@ -1,8 +1,8 @@
 //! Tests of reads while a region is frozen or down, or a scope has no holder.
 
 use super::fixtures;
-use super::rendering::{regions, sessions};
 use super::harness::{MockCluster, Node, run, serve};
+use super::rendering::{regions, sessions};
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::routing::get;

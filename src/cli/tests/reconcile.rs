@@ -1,8 +1,8 @@
 //! Tests of `reconcile plan` and `reconcile apply`.
 
 use super::fixtures::{NOW, at, fork, region, warm};
-use super::rendering::sessions;
 use super::harness::{MockCluster, Node, assert_contains, run, serve};
+use super::rendering::sessions;
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::reconcile::{End, Fates, Order, Reconciliation};

@@ -568,7 +568,10 @@ impl Scenario<'_> {
         self.printer.stage(
             STAGE,
             vec![format!("{a} ⇹ {b} for {span}: {still} ({diagnosis})")],
-            &[("level_after_heal_ms", json!(caught_up_after.as_millis())), ("moved", json!(before != after))],
+            &[
+                ("level_after_heal_ms", json!(caught_up_after.as_millis())),
+                ("moved", json!(before != after)),
+            ],
         );
         Ok((before, after))
     }

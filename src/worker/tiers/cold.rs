@@ -15,14 +15,14 @@
 mod assemble;
 pub mod bucket;
 pub mod checkpoints;
-mod fetch_claims;
 pub mod closed;
+pub mod compaction;
 pub mod copier;
+mod fetch_claims;
 pub mod folder;
 pub mod import;
 pub mod incoming;
 pub mod lost_files;
-pub mod compaction;
 pub mod progress;
 pub mod quotes;
 pub mod replica;

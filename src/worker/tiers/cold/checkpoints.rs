@@ -48,8 +48,8 @@ impl LogListing {
             self.entries.range(count..).map(|(number, _)| entry_name(&self.table, *number));
         let checkpoints =
             self.checkpoints.range(count..).map(|it| checkpoint_name(&self.table, *it));
-        let pointer =
-            (self.has_pointer && latest_version(count).is_none()).then(|| pointer_name(&self.table));
+        let pointer = (self.has_pointer && latest_version(count).is_none())
+            .then(|| pointer_name(&self.table));
         pointer.into_iter().chain(checkpoints).chain(entries).chain(self.foreign.iter().cloned())
     }
 }

@@ -62,7 +62,14 @@ impl Folder {
         let mut hasher = blake3::Hasher::new();
         // Hashing leaves the stream at its end, ready for the next part.
         hasher.update_reader(&mut file)?;
-        Ok(IncomingFile { disk: self.disk.clone(), path, file, hasher, unsynced_bytes: 0, syncing: None })
+        Ok(IncomingFile {
+            disk: self.disk.clone(),
+            path,
+            file,
+            hasher,
+            unsynced_bytes: 0,
+            syncing: None,
+        })
     }
 
     /// Moves a received file into its table if its hash and length match. Otherwise deletes it and fails.

@@ -128,7 +128,9 @@ impl NewQuotes {
             let seconds = IdRange { first: before.unwrap_or(*first), last: *last };
             gained.entry(pair.clone()).or_default().insert_range(seconds);
             self.last.insert(pair, *last);
-            rows.extend(new.into_iter().map(|(second, quote)| to_table_quote(source, second, quote)));
+            rows.extend(
+                new.into_iter().map(|(second, quote)| to_table_quote(source, second, quote)),
+            );
         }
         rows.sort_by(|a, b| (&a.venue, &a.symbol, a.at_us).cmp(&(&b.venue, &b.symbol, b.at_us)));
         (!rows.is_empty()).then_some((rows, gained))
@@ -207,6 +209,9 @@ mod tests {
             assert!(end - first < SECONDS_PER_VERSION_MAX && (last == 0 || first == last + 1));
             (versions, last) = (versions + 1, end);
         }
-        assert_eq!((versions, last), (BUFFER_SECONDS / SECONDS_PER_VERSION_MAX, 3 * BUFFER_SECONDS));
+        assert_eq!(
+            (versions, last),
+            (BUFFER_SECONDS / SECONDS_PER_VERSION_MAX, 3 * BUFFER_SECONDS)
+        );
     }
 }

@@ -2,8 +2,8 @@
 
 mod assembled;
 mod datasets;
-pub(crate) mod imports;
 mod full_disk;
+pub(crate) mod imports;
 
 use super::closed::ClosedCandles;
 use super::copier::{Copier, MissingFile};
@@ -47,12 +47,12 @@ use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
+use full_disk::FailingStorage;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use full_disk::FailingStorage;
 use tempfile::TempDir;
 
 const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);

@@ -59,9 +59,11 @@ impl HotTier {
     pub(crate) fn are_all_members_known(&self) -> bool {
         let known: BTreeSet<RegionName> =
             self.partners().into_iter().map(|(region, _)| region).collect();
-        let directives = self.data_scopes().filter_map(|scope| self.config.session.directive(scope));
+        let directives =
+            self.data_scopes().filter_map(|scope| self.config.session.directive(scope));
         let mut members = directives.flat_map(|directive| directive.members);
-        self.knows_residencies() && members.all(|it| it == self.config.region || known.contains(&it))
+        self.knows_residencies()
+            && members.all(|it| it == self.config.region || known.contains(&it))
     }
 
     fn data_scopes(&self) -> impl Iterator<Item = &ScopeId> {

@@ -111,7 +111,9 @@ impl HotTier {
     pub(super) fn quotes_for(&self, venue: VenueId, region: &RegionName) -> Vec<(Source, Quote)> {
         let Some(feed) = self.config.feeds.get(&venue) else { return Vec::new() };
         let (report, sources) = (feed.report.borrow().clone(), self.sources_for(venue, region));
-        sources.filter_map(|source| Some((source.clone(), verified_quote(&report, source)?))).collect()
+        sources
+            .filter_map(|source| Some((source.clone(), verified_quote(&report, source)?)))
+            .collect()
     }
 
     pub(super) fn record_peer_quotes(&self, region: &RegionName, quotes: Vec<(Source, Quote)>) {

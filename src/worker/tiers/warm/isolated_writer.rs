@@ -82,7 +82,8 @@ impl IsolatedRows {
 pub async fn run(context: &ScopeContext, feeder: &mut Feeder, stop: &CancellationToken) {
     let scope = context.sink.scope();
     let (served, opened_at) = (feeder.stored().clone(), context.platform.clock.wall());
-    let mut writer = IsolatedWriter { context, served: served.clone(), pending: Minutes::new(), opened_at };
+    let mut writer =
+        IsolatedWriter { context, served: served.clone(), pending: Minutes::new(), opened_at };
     let responded = timeout(CLUSTER_RESPONSE_TIMEOUT, context.session.heard());
     match stop.run_until_cancelled(responded).await {
         None => return,

@@ -57,7 +57,17 @@ impl CandleValidator {
         let (platform, peers) = (context.platform.clone(), context.peer_replicas());
         let (hot, results) = (Arc::clone(context.hot), Arc::clone(&context.results));
         let (unresolved, validation_count, suspects) = Default::default();
-        Self { platform, candles, peers, hot, followed, results, unresolved, validation_count, suspects }
+        Self {
+            platform,
+            candles,
+            peers,
+            hot,
+            followed,
+            results,
+            unresolved,
+            validation_count,
+            suspects,
+        }
     }
 
     async fn validate_recent(&self) -> Result<bool, StoreError> {

@@ -59,10 +59,11 @@ impl TableReplica {
                 lock(&self.inventories).entry(table.clone()).or_default().verified_chain = None;
             }
             self.set_ahead(&table, published.saturating_sub(count));
-            let done = match settled.map(|last| last.version.number).filter(|last| *last >= published) {
-                Some(last) => self.publish_new(&table, &mut published, last, upto).await,
-                None => Ok(false),
-            };
+            let done =
+                match settled.map(|last| last.version.number).filter(|last| *last >= published) {
+                    Some(last) => self.publish_new(&table, &mut published, last, upto).await,
+                    None => Ok(false),
+                };
             let is_uncounted = lock(&self.inventories)
                 .get(&table)
                 .is_some_and(|seen| seen.at == WallTime::default());

@@ -46,7 +46,9 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
     }
     tx.execute_batch("DELETE FROM ids; DELETE FROM file; DELETE FROM settings;")?;
     let settled = sqlite::position(tx)?.seq.saturating_sub(UNDO_RECORDS_MAX);
-    for_each_version(tx, "", |seq, entry| put_derived(tx, "", if seq <= settled { 0 } else { seq }, entry))?;
+    for_each_version(tx, "", |seq, entry| {
+        put_derived(tx, "", if seq <= settled { 0 } else { seq }, entry)
+    })?;
     tx.execute_batch(
         "UPDATE version SET sum = checksum(name, number, seq, entry) WHERE sum IS NULL",
     )

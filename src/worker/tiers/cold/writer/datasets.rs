@@ -69,7 +69,8 @@ impl TableWriter {
         let ids = records.into_iter().chain(complete_minutes).collect();
         let write = move |folder: &Folder| write_minutes(folder, minutes);
         let notes = VersionNotes::default;
-        let mut built = vec![self.build_version(CANDLES, token, ids, notes(), vec![], write).await?];
+        let mut built =
+            vec![self.build_version(CANDLES, token, ids, notes(), vec![], write).await?];
         if !longer.is_empty() {
             let (ids, write) = (IdsBySource::new(), |folder: &Folder| write_longer(folder, longer));
             built.push(self.build_version(INTERVALS, token, ids, notes(), vec![], write).await?);

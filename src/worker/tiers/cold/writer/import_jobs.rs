@@ -138,7 +138,8 @@ impl TableWriter {
         let stale = if is_tracked { to_id_spans(stale) } else { BTreeMap::new() };
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
-        let built = self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
+        let built =
+            self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
         if let Some(writing) = &mut self.writing {
             writing.removal = None;
             writing.last_imported.extend(lasts);

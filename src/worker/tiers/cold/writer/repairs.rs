@@ -63,7 +63,9 @@ impl TableWriter {
                 let overlaps =
                     |it: &DataFile| it.first_us <= file.last_us && file.first_us <= it.last_us;
                 let held = ids_in_file(folder, &file).unwrap_or_else(|_| {
-                    ids_of_versions(writers.iter().filter(|it| it.version.files.iter().any(overlaps)))
+                    ids_of_versions(
+                        writers.iter().filter(|it| it.version.files.iter().any(overlaps)),
+                    )
                 });
                 for (source, held) in held {
                     ids.entry(source).and_modify(|ids| *ids = ids.without(&held));
@@ -125,14 +127,20 @@ fn correct_file(
     corrected: &TableTrade,
 ) -> Result<Option<(DataFile, Vec<DataFile>)>, WriterError> {
     let is_wrong = |it: &TableTrade| {
-        (it.id, &it.symbol, &it.venue) == (corrected.id, &corrected.symbol, &corrected.venue) && it != corrected
+        (it.id, &it.symbol, &it.venue) == (corrected.id, &corrected.symbol, &corrected.venue)
+            && it != corrected
     };
     let (bytes, rows) = trades::filter(folder.open_file(TRADES, &file)?, |trade| !is_wrong(trade))?;
     if rows == file.rows {
         return Ok(None);
     }
-    let mut files =
-        write_daily_files(folder, TRADES, vec![corrected.clone()], |trade| trade.at_us, trades::write)?;
+    let mut files = write_daily_files(
+        folder,
+        TRADES,
+        vec![corrected.clone()],
+        |trade| trade.at_us,
+        trades::write,
+    )?;
     if rows > 0 {
         files.push(write_remainder(folder, &file, &bytes, rows)?);
     }

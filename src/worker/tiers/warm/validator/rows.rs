@@ -56,7 +56,10 @@ pub(super) struct CandleResponse {
 }
 
 impl CandleRequest {
-    pub(super) fn execute(self, store: &CandleStore) -> Result<(Position, CandleResponse), StoreError> {
+    pub(super) fn execute(
+        self,
+        store: &CandleStore,
+    ) -> Result<(Position, CandleResponse), StoreError> {
         let mut response = CandleResponse::default();
         match self {
             Self::Digests(times) => response.digests = store.scan(times)?.digests,
@@ -107,8 +110,14 @@ impl CandleValidator {
             };
             has_findings |= !scan.faults.is_empty() || digest.is_failure();
             if attempt >= SCAN_ATTEMPTS_MAX || !(is_repaired || is_catching_up) {
-                let result =
-                    BucketResult { schema, structure, digest, is_catching_up, has_findings, read_time };
+                let result = BucketResult {
+                    schema,
+                    structure,
+                    digest,
+                    is_catching_up,
+                    has_findings,
+                    read_time,
+                };
                 return Ok(result);
             }
             if !is_repaired {
