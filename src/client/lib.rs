@@ -61,6 +61,7 @@ pub mod session;
 pub mod watch;
 
 pub use cryptorun_core::model::scope::{ScopeId, Tier};
+pub use cryptorun_core::types::parse::ParseError;
 pub use cryptorun_core::types::region::RegionName;
 pub use cryptorun_core::types::time::{Millis, Timing, WallTime};
 pub use cryptorun_core::types::token::Token;

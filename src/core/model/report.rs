@@ -28,7 +28,7 @@ pub struct WorkerReport {
     pub clock_offset_ms: i64,
     /// The uncertainty of that offset, in milliseconds.
     pub clock_within_ms: u64,
-    /// The number of bytes in the worker's event log.
+    /// The bytes in the worker's event log that its slowest consumer has not acknowledged.
     pub queue_bytes: u64,
     /// The number of fsyncs of the event log since the worker started.
     pub queue_syncs: u64,

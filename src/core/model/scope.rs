@@ -49,12 +49,13 @@ impl fmt::Display for Tier {
 }
 
 impl FromStr for Tier {
-    type Err = ParseError;
-    fn from_str(text: &str) -> Result<Self, ParseError> {
+    /// `String`, because `cryptorun-client` has released this signature.
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
         let mut tiers = [Self::Hot, Self::Warm, Self::Cold, Self::App].into_iter();
         tiers
             .find(|tier| tier.as_str().eq_ignore_ascii_case(text))
-            .ok_or_else(|| ParseError::unknown_name("tier", text, "hot, warm, cold, app"))
+            .ok_or_else(|| ParseError::unknown_name("tier", text, "hot, warm, cold, app").into())
     }
 }
 

@@ -25,7 +25,7 @@ impl ParseError {
     }
 }
 
-/// Lets `?` convert to `String`, the error type that `cryptorun-client` has released for `ScopeId`.
+/// Lets `?` convert to `String`, the error type that `cryptorun-client` has released for `ScopeId`, `Tier` and `Token`.
 impl From<ParseError> for String {
     fn from(error: ParseError) -> Self {
         error.to_string()

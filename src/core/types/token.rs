@@ -39,11 +39,12 @@ impl fmt::Display for Token {
 }
 
 impl FromStr for Token {
-    type Err = ParseError;
-    fn from_str(text: &str) -> Result<Self, ParseError> {
+    /// `String`, because `cryptorun-client` has released this signature.
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
         text.split_once('.')
             .and_then(|(i, e)| Some(Self { incarnation: i.parse().ok()?, epoch: e.parse().ok()? }))
-            .ok_or_else(|| ParseError::malformed(text, "a token like 0.3"))
+            .ok_or_else(|| ParseError::malformed(text, "a token like 0.3").into())
     }
 }
 
