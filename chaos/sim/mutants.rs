@@ -126,6 +126,12 @@ pub const ALL: &[Mutant] = &[
         "neither renewals nor a live lease keep the controller from asking",
     ),
     seeded("program_outlasts_hand_over", "an application hands over while its program still runs"),
+    seeded("slow_sync_called_read_only", "a holder reports itself read-only when a sync is slow"),
+    seeded_in(
+        Story::IdleHolder,
+        "short_pause_called_emergency",
+        "the controller requests an emergency as soon as one batch is overdue",
+    ),
     // Hot and cold data.
     seeded("gap_counted_as_received", "the coverage record takes the ids of a gap for received"),
     seeded(
