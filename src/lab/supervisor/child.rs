@@ -4,9 +4,8 @@ use super::launcher::Launcher;
 use super::logfile::LogFile;
 use super::{ChildSettings, SupervisorError, SupervisorSettings};
 use crate::protocol::{ProcessState, ProcessStatus};
-use cryptorun_platform::backoff::Backoff;
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::{BootTime, Clock};
-use cryptorun_platform::random::OsRandom;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -18,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child as Process, Command};
 use tokio::sync::watch;
 
-/// The longest delay before the first restart. It doubles up to [`RESTART_DELAY_MAX`] while the process keeps failing.
+/// The delay before the first restart. It doubles up to [`RESTART_DELAY_MAX`] while the process keeps failing.
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(100);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
 /// A process that ran at least this long started successfully, so its restart delay is reset.
@@ -110,21 +109,22 @@ impl Child {
     /// Restarts the process whenever it exits, until the desired state is `Gone`.
     pub async fn supervise(self: Arc<Self>, process: Process, launcher: Launcher) {
         let mut process = Some(process);
-        let mut backoff = Backoff::new(RESTART_DELAY_MIN, RESTART_DELAY_MAX, Arc::new(OsRandom));
+        let mut failures = 0;
         loop {
             if let Some(running) = process.take() {
                 if self.wait(running).await >= STABLE_RUN_TIME {
-                    backoff.reset();
+                    failures = 0;
                 }
                 if !self.settings.restart {
                     self.set_desired(DesiredState::Down);
                 }
             }
             let mut desired = self.desired.subscribe();
-            let pause = backoff.next_wait();
+            let pause = exponential_delay(RESTART_DELAY_MIN, failures, RESTART_DELAY_MAX);
+            failures += 1;
             tokio::select! {
                 biased;
-                _ = desired.wait_for(|desired| *desired != DesiredState::Up) => backoff.reset(),
+                _ = desired.wait_for(|desired| *desired != DesiredState::Up) => failures = 0,
                 () = tokio::time::sleep(pause) => {}
             }
             let next = desired.wait_for(|desired| *desired != DesiredState::Down);
