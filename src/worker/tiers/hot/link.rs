@@ -20,7 +20,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Time between announcements of new trade ids. They are batched because each announcement wakes two processes.
+/// Time between announcements of new trade ids: about two reads of a venue's socket. They are batched because each
+/// announcement wakes two processes.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(90);
 /// Minimum sleep before a due push. In a busy market, new trades wake the link earlier.
 const MIN_PUSH_WAIT: Duration = Duration::from_millis(60);
