@@ -143,7 +143,7 @@ impl SimPeers {
         match &self.peer_addresses {
             None => Some(number),
             Some(_) if carries_trades(kind) && self.world.state().venue.are_repairs_blocked => None,
-            Some(ends) => lock(&ends).get(&number).copied(),
+            Some(ends) => lock(ends).get(&number).copied(),
         }
     }
 }
