@@ -1,14 +1,16 @@
 //! The replicated state machine: applies a log entry, and returns a response and the changed records.
 //!
-//! [`Machine::apply`] checks tokens, holders, expiry, approvals, pauses, residency and the age of reports from
-//! replicated state alone. [`crate::machine::decide`] may refuse more before a command is proposed, never allow more.
+//! [`Machine::apply`] checks tokens, holders, expiry, approvals, pauses, residency and the age of status reports from
+//! replicated state alone. [`crate::machine::decide`] may refuse additional commands before they are proposed, but
+//! never allows a command that `apply` refuses.
 //!
 //! Invariants:
-//!  1. The same state and entry give the same state, response and changed records.
-//!  2. A refused command changes only the time (which may expire leases), the audit log and the request table. There
-//!     are two exceptions: a refused approval ends its promotion or rule change if the approved facts have changed, and
-//!     a refused duplicate worker is recorded as a barred session.
-//!  3. `changed` names exactly the records that differ.
+//!
+//! 1. The same state and entry give the same state, response and changed records.
+//! 2. A refused command changes only the time (which may expire leases), the audit log and the request table. There are
+//!    two exceptions: a refused approval ends its promotion or rule change if the state on which the request was based
+//!    has changed, and a refused duplicate worker is recorded as a session that may not renew.
+//! 3. `changed_records` names exactly the records that differ.
 //!
 //! The state machine uses no clock, randomness, I/O or Raft types. Each file in `machine/` applies one group of
 //! commands.
@@ -130,7 +132,8 @@ impl fmt::Debug for Machine {
             .field("glass", &self.unreviewed_break_glass)
             .field("schedule", &self.schedule)
             .field("reconciliations", &self.reconciliations);
-        // Omitted when empty: this output is compared with that of earlier releases, which have neither field.
+        // `retired` and `incidents` are omitted when empty, because this output is compared with that of earlier
+        // releases, which have neither field.
         if !self.retired.is_empty() {
             fields.field("retired", &self.retired);
         }
@@ -199,8 +202,8 @@ impl ApplyContext<'_> {
 
 /// How long the response to an idempotent request is kept.
 pub const REQUEST_RETENTION: Millis = Millis::mins(24 * 60);
-/// Replaces the command hashes stored before cluster version 3, which were computed differently. Such a request is
-/// matched by its idempotency key alone.
+/// The placeholder for command hashes stored before cluster version 3, which were computed differently. A stored
+/// request with this hash is matched by its idempotency key alone.
 const LEGACY_COMMAND_HASH: Hash = Hash::ZERO;
 /// Maximum number of idempotent requests kept per identity. The oldest is evicted first.
 pub const MAX_REQUESTS_PER_IDENTITY: usize = 1024;
@@ -306,11 +309,11 @@ impl Machine {
         ApplyOutput { answer, changed: context.changed }
     }
 
-    /// Returns whether an entry changed more than the time and a session's own report. Reports do count as a change
-    /// while their scope has no lease, is reserved or is moving.
+    /// Returns whether an entry changed more than the time and the status that a worker reports about itself. A
+    /// worker's status does count as a change while its scope has no lease, has a reserved token or is moving.
     fn changes_state(&self, command: &Command, context: &ApplyContext) -> bool {
         let is_routine = match command {
-            Command::Tick => context.changed.len() == 1, // The clock's record.
+            Command::Tick => context.changed.len() == 1, // The one changed record is the clock.
             other => !self.may_change_state(other),
         };
         !is_routine || context.directives_changed
@@ -418,7 +421,8 @@ impl Machine {
             self.add_region(context, name);
         }
         let detail = format!("{} with {} regions", config.name, config.regions.len());
-        // Every supported release knows this version. The initializing command may raise it immediately.
+        // Start at the lowest cluster version, which every supported release knows. The initializing command may raise
+        // it immediately.
         let version = CLUSTER_VERSION_MIN;
         self.cluster = Some(Cluster { id: found.id, version, incarnation: 0, config });
         self.clock.next_promotion = 1;

@@ -60,12 +60,12 @@ pub struct Accepted {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Consistency {
-    /// A quorum confirmed it.
+    /// A quorum confirmed that the data is current.
     Linearizable,
     /// The leader responded within its lease. This is linearizable while the nodes' clock rates differ by less than
     /// 20%.
     Lease,
-    /// One node's own view.
+    /// The data is one node's own view, which may be out of date.
     Stale,
 }
 
@@ -105,7 +105,8 @@ pub struct AuditPage {
     pub start: Position,
     /// The chain's end.
     pub end: Position,
-    /// For a filtered request: the last sequence number that was examined. Continue after it.
+    /// For a filtered request, the last sequence number that was examined. The next request should continue after this
+    /// number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub through: Option<u64>,
 }
@@ -133,9 +134,9 @@ pub struct WhoAmI {
     pub spiffe: String,
     /// The caller's roles.
     pub grants: Vec<Grant>,
-    /// Promotions that wait for this person.
+    /// The promotions that wait for the caller's approval.
     pub waiting: Vec<PromotionId>,
-    /// Rule changes that wait for this person.
+    /// The rule changes that wait for the caller's approval.
     #[serde(default)]
     pub rules: Vec<RuleId>,
     /// The node's clock. An older program sends none.
@@ -162,10 +163,10 @@ pub struct Problem {
     /// The predicates of a refusal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub predicates: Vec<Predicate>,
-    /// The facts that changed.
+    /// The approved values of a promotion, such as its plan or maximum loss, that have changed since the request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<Difference>,
-    /// The leader's API, when it is elsewhere.
+    /// The address of the leader's API, if another node is the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
 }

@@ -28,7 +28,8 @@ pub struct Directive {
     pub rev: u64,
     /// The desired state.
     pub want: Want,
-    /// The scope's last epochs, oldest first, at most [`EPOCHS_SENT`]: where each token's range ends.
+    /// The scope's last epochs, oldest first and at most [`EPOCHS_SENT`]. They tell the worker where the records of
+    /// each fencing token end.
     #[serde(rename = "reigns")]
     pub epochs: Vec<Epoch>,
     /// Where the scope's other sinks can be reached.
@@ -52,7 +53,7 @@ pub struct Directive {
     /// Every region that keeps the scope, reachable or not. Empty from an older node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<RegionName>,
-    /// A validation round that a promotion waits for.
+    /// The number of the round of data checks that the worker must run, because a promotion waits for the results.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validate: Option<u64>,
     /// When forks were last merged into the scope. Its copies are then checked more often.
@@ -209,8 +210,8 @@ pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
         .collect()
 }
 
-/// Returns the validation round that a region must run. The target is validated before the holder drains, and every
-/// copy after the activation.
+/// Returns the number of the round of data checks that a region must run. A promotion's target is checked before the
+/// holder stops writing, and every copy is checked after the new holder has started.
 fn validation_round(machine: &Machine, scope: &Scope, region: &RegionName) -> Option<u64> {
     let running =
         machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
@@ -265,7 +266,8 @@ fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
     }
 }
 
-/// Returns the holder's desired state: write, drain or hand over, or become a replica once a higher token is reserved.
+/// Returns the desired state of the lease holder: it writes, drains or hands over, or it becomes a replica once a
+/// higher token is reserved.
 fn desired_holder_state(machine: &Machine, scope: &Scope, token: Token) -> Want {
     let moving = scope.moving.and_then(|id| machine.promotions().get(&id));
     if let Some(promotion) = moving.filter(|p| p.plan.steps.contains(&Step::Drain)) {
@@ -286,7 +288,8 @@ fn desired_holder_state(machine: &Machine, scope: &Scope, token: Token) -> Want 
     Want::Primary { token, start }
 }
 
-/// Returns a sink's desired state while a token is reserved: seal, and then, for the candidate, fetch the tail.
+/// Returns a sink's desired state while a token is reserved. Every sink first seals (rejects lower tokens); the future
+/// holder then fetches the records that it lacks.
 fn desired_sink_state(machine: &Machine, session: &Session, reservation: &Reservation) -> Want {
     let fetching = reservation.candidate == session.key
         && reservation

@@ -20,9 +20,11 @@ pub struct MoveExplanation {
     pub waiting: Option<PromotionId>,
     /// The CLI command that requests or approves the move.
     pub command: Option<String>,
-    /// The time until a promotion becomes possible, if none is now and the time can be predicted.
+    /// The time until a promotion is allowed. `None` if a promotion is allowed already, or if the time cannot be
+    /// predicted.
     pub time_until_allowed: Option<Millis>,
-    /// The effect of the `on_silence` policy on the waiting promotion.
+    /// How the `on_silence` policy, which lowers the approvals needed when approvers do not respond, affects the
+    /// waiting promotion.
     pub silence: Option<Silence>,
 }
 
@@ -84,7 +86,8 @@ fn command_line(decision: &Decision) -> String {
     format!("cryptorun replication {kind} --tier {tier}{group} {arguments}")
 }
 
-/// Returns the time until a move is allowed, if only the detection time of a lost holder blocks it.
+/// Returns the time until a move is allowed, if the only obstacle is that the holder has not been gone for long enough
+/// to count as lost.
 fn time_until_allowed(machine: &Machine, scope: &ScopeId, decision: &Decision) -> Option<Millis> {
     let only_time = decision
         .blocking()

@@ -12,7 +12,8 @@ use crate::model::scope::{Mode, Scope, Tier};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
-/// How long a region must receive no venue before another region stands in. A shorter detection time overrides this.
+/// How long a region must receive no data from any venue before another region's feed serves it. If the configured
+/// failure detection time is shorter, that time applies instead.
 const FEED_SILENCE_TIMEOUT: Millis = Millis::secs(30);
 /// Each move within this window lengthens the backoff before the next, so that a flapping feed settles.
 const BACKOFF_WINDOW: Millis = Millis::mins(60);
@@ -46,7 +47,7 @@ pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String
 pub enum HandBackBlocker {
     /// The scope's mode is not `auto`, so a user must request the move.
     NotAutomatic,
-    /// The controller returns the scope when this condition ends.
+    /// The controller moves the scope back to its home region once the condition that this text describes has ended.
     Waits(String),
 }
 
@@ -98,8 +99,8 @@ fn has_live_feed(region: &RegionRecord) -> bool {
     region.report.feeds.values().any(|feed| feed.live)
 }
 
-/// Returns how long a region had received none of its venues at its last report. The time since then does not count,
-/// because the feed may be back while the reports are cut off.
+/// Returns how long a region had been without data from any venue when it sent its last status report. The time since
+/// that report does not count, because the feed may have recovered while the region could not report.
 fn feed_silence(region: &RegionRecord) -> Option<Millis> {
     let reported_at = region.reported_at?;
     let silent = region.troubles.iter().filter_map(|(trouble, since)| match trouble {

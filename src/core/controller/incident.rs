@@ -31,7 +31,7 @@ const NODE_DOWN_AFTER: Millis = Millis::secs(10);
 /// A leader election takes less than this.
 const MAX_ELECTION_DURATION: Millis = Millis::secs(10);
 
-/// One cause, with its effect and the next action.
+/// An ongoing incident: one root cause, its effect on users, and the action that an operator should take next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ActiveIncident {
@@ -40,32 +40,32 @@ pub struct ActiveIncident {
     /// The class of the diagnosis that explains the others, or `no_leader`, `region_silent`, `node_down`, `node_restored`,
     /// `node_behind` or `node_wiped`.
     pub cause: String,
-    /// The urgency of its most urgent symptom.
+    /// The urgency of the incident's most urgent symptom.
     pub severity: Severity,
-    /// Whether it has lasted long enough to act on.
+    /// Whether the incident has lasted long enough to act on.
     pub confirmed: bool,
     /// The cause in a few words.
     pub headline: String,
     /// The effect on users.
     pub effect: String,
     pub action: String,
-    /// The command for that action, if it has one.
+    /// The command line that performs the incident's recommended `action`, if there is one.
     pub command: Option<String>,
     /// The time at which the incident began.
     pub since: WallTime,
     /// The time since the incident began.
     pub lasting: Millis,
-    /// The region that has the fault, if one does.
+    /// The region in which the fault lies, if the fault is specific to one region.
     pub region: Option<RegionName>,
     pub scopes: Vec<ScopeId>,
-    /// The diagnoses that it explains, as `diagnoses` lists them.
+    /// The classes of the diagnoses that result from this incident's cause.
     pub symptoms: Vec<Class>,
-    /// The lines of the status's `todo` list that this incident's action replaces.
+    /// The lines of the `todo` list in `GET /v1/status` that this incident's recommended action replaces.
     #[serde(default)]
     pub steps: Vec<String>,
 }
 
-/// The facts that one node knows besides the replicated state.
+/// The information that only the local node has, in addition to the replicated state.
 #[derive(Clone, Debug)]
 pub struct LocalView {
     pub region: RegionName,
@@ -79,7 +79,7 @@ pub struct LocalView {
 #[derive(Clone, Debug)]
 enum Cause<'a> {
     Diagnosed(&'a Diagnosis),
-    /// Neither the node nor a worker responds, and it is too early to call the region lost.
+    /// Neither the region's node nor any of its workers responds, but the region does not count as lost yet.
     RegionSilent(Millis),
     NodeDown(Millis),
     Node(u64, NodeCondition),
@@ -167,7 +167,8 @@ fn failed_writer(class: &Class) -> Option<&ScopeId> {
     }
 }
 
-/// Returns the subject and the region of a diagnosis that no fault of a region's host explains.
+/// Returns the affected object (a region, venue or scope) and the region of a diagnosis that was not caused by a fault
+/// of a region's host.
 fn subject_of(class: &Class) -> (String, Option<RegionName>) {
     let subject = match class {
         Class::ProviderOutage { venue } => venue.clone(),
@@ -205,7 +206,8 @@ impl Group<'_> {
             || matches!(class, Class::CheckFailed { .. });
         // The other nodes respond with errors until they have a new leader.
         let is_errors = matches!(class, Class::ErrorsHigh { .. });
-        // A copy lacks the data that a stopped holder did not write, until the next holder has caught up.
+        // If the incident stopped a scope's holder, the scope's copies fail their checks until the next holder has
+        // written the missing data.
         let is_of_moved_scope = matches!(class, Class::CheckFailed { scope, .. }
             if machine.open_incident(&self.subject).is_some_and(|it| it.opening.scopes.contains(scope)));
         let root = match self.cause {
@@ -244,7 +246,8 @@ impl Group<'_> {
         !matches!(self.cause, Cause::Diagnosed(_)) || self.symptoms.iter().any(|it| it.is_shown())
     }
 
-    /// Returns the highest urgency, and whether a symptom of that urgency is confirmed.
+    /// Returns the incident's highest severity, and whether a problem of that severity has lasted long enough to act
+    /// on.
     fn urgency(&self) -> (Severity, bool) {
         let own = match self.cause {
             Cause::Diagnosed(_) => None,
@@ -316,7 +319,7 @@ pub fn open_incident_commands(machine: &Machine, incidents: &[ActiveIncident]) -
 }
 
 impl OpenIncident {
-    /// Copies an incident's description.
+    /// Builds the command payload that records an active incident, truncating its long texts.
     pub fn of(incident: &ActiveIncident) -> Self {
         let text = |text: &str| truncate_text(text, TEXT_BYTES_MAX);
         Self {

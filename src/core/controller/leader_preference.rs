@@ -15,7 +15,8 @@ pub const MIN_HEALTHY_DURATION: Millis = Millis::secs(60);
 /// Minimum time from the start of a leadership to its transfer.
 pub const TRANSFER_COOLDOWN: Millis = Millis::mins(10);
 
-/// One leader's view of the other nodes. Each leadership has a new tracker, which restarts the cooldown.
+/// Tracks how long the other nodes have been healthy, as the Raft leader sees them. Each new leader creates a new
+/// tracker, which restarts the cooldown between leadership transfers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreferenceTracker {
     began: Millis,

@@ -15,7 +15,8 @@ use crate::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Maximum number of spans kept, newest first, so that a link that flaps for a day cannot flood the output.
+/// The maximum number of refusal periods that are kept. The oldest are dropped, so that a link that flaps for a day
+/// cannot flood the output.
 pub const MAX_SPANS: usize = 500;
 
 /// The history of refused moves of one scope.
@@ -101,7 +102,7 @@ impl RefusalLedger {
     }
 }
 
-/// A period with the same decision for one region.
+/// A period during which moving a scope to one region was refused for the same reasons.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RefusedSpan {

@@ -74,7 +74,8 @@ fn plan_scope(machine: &Machine, scope: &Scope, by: &OperatorId) -> ScopeFailove
     ScopeFailover { scope: scope.id.clone(), target, blockers }
 }
 
-/// Prefers a move that is allowed, then a failover to an emergency, then the longest copy.
+/// Returns the decision for the best move of a scope out of its region. An allowed move ranks first, then a failover
+/// ranks above an emergency promotion, and then the target with the most records wins.
 fn best_decision(machine: &Machine, scope: &Scope, by: &OperatorId) -> Option<Decision> {
     let targets = scope.policy.members.iter().filter(|to| **to != scope.assigned);
     let moves = targets.flat_map(|to| [Kind::Failover, Kind::Emergency].map(|kind| (kind, to)));

@@ -25,9 +25,11 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::sync::Arc;
 
-/// How long a regrant waits for its region's sink to seal before it is rolled back and retried.
+/// How long a new grant inside the scope's assigned region waits for that region's sink to reject older tokens. After
+/// this time the attempt is rolled back and retried.
 const REGRANT_SEAL_MAX: Millis = Millis::secs(30);
-/// How long a drain waits for a second replica once the target has the barrier.
+/// How long a switchover's drain step waits for a second replica, once the target has received the holder's last
+/// record.
 const SECOND_REPLICA_WAIT: Millis = Millis::secs(5);
 
 /// Returns the commands to propose now as [`crate::model::users::Actor::Controller`].
@@ -38,7 +40,8 @@ pub fn advance(machine: &Machine) -> Vec<Command> {
             machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
         let mut moving = false;
         for promotion in running {
-            // A job's run that has begun takes precedence over its switchover.
+            // A job that has started to run is not interrupted: its switchover counts as moving the scope only between
+            // two runs.
             moving |=
                 !promotion.is_past_grant() && (scope.is_idle() || !promotion.plan.only_assigns());
             commands.extend(next_step_command(machine, scope, promotion));
@@ -58,7 +61,8 @@ pub fn is_under_way(machine: &Machine) -> bool {
     machine.open_promotions().any(|p| p.state == State::Running && !p.is_past_grant())
 }
 
-/// Maximum number of rounds in [`plan_ahead`]. A promotion needs six between two responses from workers.
+/// The maximum number of planning iterations in [`plan_ahead`]. A promotion needs six iterations between two responses
+/// from workers.
 const MAX_LOOKAHEAD_ROUNDS: usize = 16;
 
 /// Returns the commands that `next` yields now, and those that it would yield afterwards if nothing intervened. They
@@ -143,7 +147,7 @@ fn regrant(machine: &Machine, scope: &Scope) -> Option<Command> {
     }
     let (session, _) = machine.sink_of(&scope.assigned, &scope.id)?;
     if !machine.is_eligible_for_regrant(scope, session) {
-        return None; // For example, its sink lacks records or its worker keeps crashing. That needs approval.
+        return None; // For example, the sink lacks records or the worker keeps crashing. A grant then needs approval.
     }
     Some(Command::Reserve(Reserve {
         scope: scope.id.clone(),
@@ -181,7 +185,8 @@ fn request_failover(machine: &Machine, scope: &Scope) -> Option<Command> {
     Some(promotion_request(scope, kind, to, cause.sentence() + &limit))
 }
 
-/// Returns the reason why a scope in mode `auto` needs approval, if it does.
+/// Returns the text that explains why a failover in mode `auto` needs approval, if the controller's cooldown or daily
+/// budget forbids an automatic one.
 fn limit_reached(machine: &Machine, scope: &Scope, kind: Kind, to: &RegionName) -> Option<String> {
     let request = MoveRequest::new(kind, &scope.id, to, Requester::Controller);
     let decision = decide::decide(machine, &request).ok()?;
@@ -210,8 +215,8 @@ pub fn suggest_move(machine: &Machine, scope: &Scope) -> Option<SuggestedMove> {
     Some(SuggestedMove { kind, to, cause })
 }
 
-/// Returns the controller's best move. Prefers a failover to an emergency, then the most data, then the configured
-/// order of the members.
+/// Returns the kind and the target of the controller's best move. A failover ranks above an emergency promotion, then
+/// the target with the most data wins, and then the configured order of the members decides.
 fn best_candidate(machine: &Machine, scope: &Scope) -> Option<(Kind, RegionName)> {
     let mut found: Vec<_> = Vec::new();
     for kind in [Kind::Failover, Kind::Emergency] {
@@ -371,7 +376,7 @@ impl<'a> StepRun<'a> {
 
     fn reserve(&self) -> Option<Command> {
         if self.scope.reservation.as_ref().is_some_and(|r| r.promotion.is_none()) {
-            // An approved promotion takes precedence over a regrant that is in progress.
+            // An approved promotion takes precedence over an unfinished grant inside the scope's current region.
             return Some(rollback(self.scope, None, &format!("{} goes first", self.promotion.id)));
         }
         match self.candidate() {
@@ -403,7 +408,8 @@ impl<'a> StepRun<'a> {
         let from = &self.promotion.from;
         let planned = self.promotion.kind == Kind::Switchover;
         if planned && !ends.contains_key(from) && self.sink(from).is_none() {
-            // The holder may resume writing after its barrier by its own clock, so zero loss cannot be guaranteed.
+            // The unreachable holder may resume writing when its drain deadline passes, so zero loss cannot be
+            // guaranteed.
             return Some(self.failed("the holder fell silent before its sink was sealed"));
         }
         // A required sink whose region has stopped reporting is listed as unsealed, and not waited for.
@@ -451,7 +457,8 @@ impl<'a> StepRun<'a> {
         writes.then(|| self.done(format!("{} writes under {}", session.key.worker, report.token)))
     }
 
-    /// Ends a step that waits for a holder that has left or was lost. The vacant scope has its own diagnosis.
+    /// Ends the current step if the newly granted lease has already expired or been released. The scope without a
+    /// holder is then diagnosed separately.
     fn finish_if_lease_ended(&self) -> Option<Command> {
         let has_ended = self.promotion.is_past_grant()
             && self.scope.lease.is_none()
@@ -468,7 +475,7 @@ impl<'a> StepRun<'a> {
     /// Waits for the traffic drivers until the deadline. A late driver is retried afterwards and blocks nothing,
     /// because the scope has already moved.
     fn redirect(&self) -> Option<Command> {
-        // Cluster version 1 cannot record that a driver has redirected.
+        // Cluster version 1 cannot record that a traffic driver has redirected clients.
         let cluster = self.machine.cluster().filter(|cluster| cluster.version >= RECEIPTS_SINCE);
         let drivers = cluster.map_or(0, |cluster| cluster.config.traffic.len());
         if drivers == 0 {

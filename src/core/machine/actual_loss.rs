@@ -34,7 +34,8 @@ impl Machine {
         }
     }
 
-    /// Returns the forks that a promotion caused, or `None` while an unsealed sink does not follow the new epoch.
+    /// Returns the forks that a promotion caused, or `None` while a sink that the promotion could not reach does not
+    /// follow the new epoch yet.
     pub(super) fn lost_forks(&self, promotion: &Promotion) -> Option<Vec<Fork>> {
         let (token, start) = (promotion.token?, promotion.start?);
         let report = |region| self.sink_of(region, &promotion.scope).map(|(_, report)| report);
@@ -58,7 +59,8 @@ impl Machine {
         before.filter(|epoch| epoch.promotion.is_some()).map(|r| r.token).next().unwrap_or_default()
     }
 
-    /// Audits a region's isolated writes once per isolation, and opens a review unless the scope has one open.
+    /// Audits the writes that a region made while it was cut off, once per isolation. Also opens a review for users,
+    /// unless the scope already has an open review.
     pub(super) fn record_isolated_writes(
         &mut self,
         context: &mut ApplyContext,
@@ -99,7 +101,7 @@ impl Machine {
             promotion.measured.lost_rows = Some(rows);
         });
         if all_reached && forks.is_empty() {
-            return; // Every sink was sealed and the tail was fetched, so there is nothing to audit.
+            return; // Every sink was reached and the new holder has all records, so there is no loss to audit.
         }
         let kept = forks.iter().map(|fork| {
             format!("{} (records {}–{}, {} rows)", fork.name, fork.from_seq, fork.to_seq, fork.rows)
@@ -133,7 +135,7 @@ mod tests {
     const P1: PromotionId = PromotionId(1);
     const P2: PromotionId = PromotionId(2);
 
-    /// Loses the holder's region, and has two users approve the failover.
+    /// Simulates the loss of the holder's region, and has two users approve the failover.
     fn fail_over_from(world: &mut World, from: &str, id: PromotionId) {
         world.lost.insert(from.into(), world.now);
         world.advance(Millis::secs(90));

@@ -41,8 +41,8 @@ impl Machine {
     pub(super) fn adopt(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
         let Actor::Person(by) = &rule.requester else { return };
         let seen = self.scopes.values().filter_map(|scope| self.foreign_token(scope)).max();
-        // A worker that is down may have seen a higher incarnation, but none above the time of an earlier restore or
-        // adoption.
+        // A worker that is down may have seen a higher incarnation (the first part of a token). Incarnations are
+        // derived from the time of a restore or adoption, so the current Unix time is an upper bound.
         let by_time = u32::try_from(context.at.wall.0 / 1000).unwrap_or(u32::MAX);
         let known = seen.unwrap_or_default().incarnation.max(self.incarnation());
         let incarnation = known.saturating_add(1).max(by_time);

@@ -48,7 +48,8 @@ impl Machine {
             && (scope.kept_until == Some(IDLE) || report.is_some_and(|it| it.job().is_some()))
     }
 
-    /// Returns since when a process has waited for an idle scope, ignoring jobs already granted in this period.
+    /// Returns since when a process has been waiting for the lease of a scope whose job is between two runs. Processes
+    /// whose job has already been granted the scope in the current period are ignored.
     pub fn awaited_since(&self, scope: &Scope) -> Option<LogTime> {
         let is_waiting = |report: &ScopeReport| report.job() != Some(JobState::Served);
         let sessions = self.live_sessions();

@@ -1,4 +1,5 @@
-//! Approvals of promotions: permission checks, the facts that an approval is bound to, and their revalidation.
+//! Approvals of promotions: permission checks, and checks that the approved plan, holder and possible loss are
+//! unchanged.
 
 use super::promotions::is_blank;
 use super::{ApplyContext, Machine};
@@ -55,7 +56,8 @@ impl Machine {
         Ok(Outcome::Promotion { id: promotion.id, people_missing })
     }
 
-    /// Checks that a promotion's approvals are still valid, and ends it as void if the approved facts have changed.
+    /// Checks that a promotion's approvals are still valid. Ends the promotion as void if something that users
+    /// approved, such as the plan or the maximum loss, has changed.
     pub(super) fn void_if_facts_changed(
         &mut self,
         context: &mut ApplyContext,
@@ -151,7 +153,8 @@ impl Machine {
                 .predicates
                 .iter()
                 .filter(|p| p.hard)
-                // Approvals are counted separately, and witnesses matter only when the request is opened.
+                // Approvals are counted separately, and the reliability of the regions that observed the fault matters
+                // only when the request is opened.
                 .filter(|p| !matches!(p.name, PredicateName::People | PredicateName::Witnesses))
                 .map(|p| (p.name, p.verdict))
                 .collect(),
@@ -159,8 +162,9 @@ impl Machine {
         }
     }
 
-    /// Checks that a promotion's approvals are still valid. A changed fact returns [`Refusal::Void`]. A hard predicate
-    /// that currently fails returns [`Refusal::Predicates`], and the promotion keeps waiting.
+    /// Checks that a promotion's approvals are still valid. Returns [`Refusal::Void`] if something that users approved,
+    /// such as the plan or the maximum loss, has changed. Returns [`Refusal::Predicates`] if a mandatory condition
+    /// currently fails; the promotion then keeps waiting.
     pub(super) fn check_bound_facts(&self, promotion: &Promotion) -> Result<(), Refusal> {
         let decision = decide::decide(self, &MoveRequest::of(promotion))?;
         let now = self.bound_facts(&decision);

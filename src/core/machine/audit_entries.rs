@@ -49,7 +49,8 @@ impl Machine {
         self.append_audit_as(context, Actor::Time, action, subject, detail);
     }
 
-    /// Audits the end of a request. A node is the actor only of a tick, so such an end is attributed to time.
+    /// Audits the end of a promotion or rule change. If a node proposed the log entry, that entry was a clock tick, so
+    /// the end is attributed to the passage of time.
     pub(super) fn append_end_audit(
         &mut self,
         context: &mut ApplyContext,

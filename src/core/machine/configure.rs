@@ -58,7 +58,7 @@ impl Machine {
             cluster.config = config;
         }
         context.touch(RecordKey::Cluster);
-        let masks = self.has_cluster_version(MASKED_SECRETS_SINCE); // Older releases audit addresses with their secrets.
+        let masks = self.has_cluster_version(MASKED_SECRETS_SINCE); // Older releases audit URLs with their secrets.
         let shown =
             |edit: &Edit| if masks { edit.redacted_for_rule(rule).lines() } else { edit.lines() };
         for line in edits.iter().flat_map(shown) {
@@ -74,11 +74,11 @@ impl Machine {
     fn void_outdated_promotions(&mut self, context: &mut ApplyContext) {
         let waiting = self.open_promotions().filter(|p| p.state == State::Waiting);
         for id in waiting.map(|p| p.id).collect::<Vec<_>>() {
-            let _ = self.void_if_facts_changed(context, id); // A promotion that is refused for another reason may proceed later.
+            let _ = self.void_if_facts_changed(context, id); // Ignore the refusal: a promotion that is only blocked, and not void, may proceed later.
         }
     }
 
-    /// Returns a difference if a user who approved the promotion has lost the required role.
+    /// Returns the change that voids a promotion's approvals, if one of its approvers has lost the required role.
     pub(super) fn revoked_approver(&self, promotion: &Promotion) -> Option<Difference> {
         let is_requester = |who: &OperatorId| {
             promotion.requester == Actor::Person(who.clone()) || promotion.is_preapproved()
@@ -91,7 +91,7 @@ impl Machine {
         Some(revoked_user_difference(gone))
     }
 
-    /// Returns a difference if a user who approved the rule change has lost the required role.
+    /// Returns the change that voids a rule change's approvals, if one of its approvers has lost the required role.
     pub(super) fn revoked_rule_approver(&self, rule: &RuleChange) -> Option<Difference> {
         let has_role = |who: &OperatorId| {
             let is_requester = rule.requester == Actor::Person(who.clone());

@@ -101,7 +101,8 @@ pub fn decide(machine: &Machine, request: &MoveRequest) -> Result<Decision, Refu
     Ok(decision)
 }
 
-/// Computes the decision without its `changes`.
+/// Evaluates every condition of a move. The returned decision does not yet list the `changes` that would allow a
+/// refused move.
 fn evaluate_predicates(machine: &Machine, scope: &Scope, request: &MoveRequest) -> Decision {
     let view = View::new(machine, scope, request);
     let loss = match request.kind {

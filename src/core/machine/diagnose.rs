@@ -44,7 +44,7 @@ pub enum Class {
     IsolatedSelf,
     /// No other region reaches the region, receives its data or sees its reports.
     RegionLost { region: RegionName },
-    /// A scope's lease expired without a regrant, while its region's node still reports.
+    /// A scope's lease has expired and was not granted again, although the node of the holder's region still reports.
     HolderLost { scope: ScopeId, region: RegionName },
     /// A holder renews its lease but has overdue work.
     StalledWorker { scope: ScopeId, region: RegionName },
@@ -54,7 +54,7 @@ pub enum Class {
     ErrorsHigh { region: RegionName },
     /// A region's wall clock is off.
     ClockBad { region: RegionName },
-    /// A region responds slowly to both others, or its process was suspended.
+    /// A region responds slowly to both other regions, or its process was suspended.
     Overloaded { region: RegionName },
     /// A venue fails in two or more regions.
     ProviderOutage { venue: String },
@@ -73,7 +73,7 @@ pub enum Class {
     OneWayLink {
         /// The sending region.
         from: RegionName,
-        /// The region that it cannot reach.
+        /// The region that the sending region cannot reach.
         to: RegionName,
     },
     /// A region is drained for maintenance. Other problems in that region do not page.
@@ -195,10 +195,10 @@ pub struct Diagnosis {
     pub severity: Severity,
     /// How long the problem has lasted.
     pub lasting: Millis,
-    /// Whether it has lasted long enough to act on.
+    /// Whether the problem has lasted long enough to act on.
     pub confirmed: bool,
-    /// Why the controller does not act on a confirmed diagnosis, such as an unreliable witness. Users may still
-    /// act.
+    /// The reason why the controller does not act on a confirmed diagnosis, such as an observing region whose clock is
+    /// wrong. Users may still act.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<String>,
     /// The supporting observations and their sources.
@@ -257,7 +257,7 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
 
 fn overdue_promotions(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
     let now = machine.now().log;
-    // Older clients cannot read this class.
+    // Older clients cannot read the class `PromotionOverdue`, so it depends on the cluster version.
     let open =
         machine.open_promotions().filter(|_| machine.has_cluster_version(OVERDUE_REPORTS_SINCE));
     open.filter_map(move |promotion| {

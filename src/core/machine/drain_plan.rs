@@ -18,7 +18,7 @@ const RETRY_DELAY: Millis = Millis::secs(30);
 enum NoTarget {
     #[error("its data may not leave this region")]
     Resident,
-    /// Every target is refused. This is the first one, with its reason.
+    /// A move to every target region is refused. The fields are the first target and the reason for its refusal.
     #[error("{0}: {1}")]
     Refused(RegionName, String),
 }

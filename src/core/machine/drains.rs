@@ -133,7 +133,8 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Returns the drain whose approvals cover a switchover that the controller requests.
+    /// Returns the region drain whose approvals also authorize the controller's switchover of a scope to the region
+    /// `to`.
     pub(super) fn covering_drain(&self, scope: &Scope, to: &RegionName) -> Option<&Drain> {
         self.drains.values().find(|drain| drain.authorizes_move(scope, to, self.clock.now))
     }
@@ -151,7 +152,7 @@ impl Machine {
         let promotion = promotion.clone();
         let follows = self.drains.values().any(|drain| drain.is_origin_of(&promotion));
         let by_user = matches!(promotion.requester, Actor::Person(_))
-            || (promotion.is_preapproved() && !follows); // A scheduled switchover.
+            || (promotion.is_preapproved() && !follows); // Users scheduled this switchover.
         let mut changed = Vec::new();
         for drain in self.drains.values_mut() {
             let touched = match drain.is_origin_of(&promotion) && *from == drain.region {

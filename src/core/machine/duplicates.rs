@@ -30,7 +30,8 @@ impl Machine {
         let is_live = |session: &&Session| self.live_session(&session.key).is_some();
         let Some(holder) = siblings().filter(|it| !is_own(it)).find(is_live) else { return Ok(()) };
         let (worker, address) = (holder.key.worker.to_string(), holder.addresses.api.clone());
-        // Match by address: an older release has no instance id, so each of its attempts would get its own record.
+        // Find earlier attempts by their address. A worker of an older release has no stable instance id, so each of
+        // its attempts would otherwise get its own record.
         let earlier =
             siblings().find(|it| it.addresses == open.addresses && self.original_of(it).is_some());
         let (mut attempts, now) = (earlier.cloned(), context.now());
@@ -69,7 +70,8 @@ impl Machine {
         })
     }
 
-    /// Returns whether the attempts have continued for longer than the session of a dead process can stay live.
+    /// Returns whether a refused process has kept trying to open a session for longer than the session of a dead
+    /// process can stay live. The other process must then be running.
     pub fn is_confirmed_duplicate(&self, refused: &Session) -> bool {
         refused.renewed_at.since(refused.opened_at) > self.session_expiry()
     }

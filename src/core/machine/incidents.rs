@@ -9,17 +9,19 @@ use crate::types::name::Name;
 use std::collections::BTreeMap;
 
 impl Machine {
-    /// Returns the latest incident of each subject, for two hours after its end.
+    /// Returns the latest incident of each affected region, venue or scope. An incident is kept for two hours after its
+    /// end.
     pub fn incidents(&self) -> &BTreeMap<Name, IncidentRecord> {
         &self.incidents
     }
 
-    /// Returns a subject's incident, if it has not ended.
+    /// Returns the incident of a region, venue or scope, if that incident has not ended.
     pub fn open_incident(&self, subject: &str) -> Option<&IncidentRecord> {
         self.incidents.get(subject).filter(|record| record.ended.is_none())
     }
 
-    /// Opens an incident, or adds scopes to the open one of its subject.
+    /// Opens an incident. If the same region, venue or scope already has an open incident, adds the newly affected
+    /// scopes to it.
     pub(super) fn record_incident(
         &mut self,
         context: &mut ApplyContext,

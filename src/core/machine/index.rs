@@ -26,9 +26,9 @@ type SessionsByRegion = BTreeMap<RegionName, BTreeSet<(LogTime, u64, SessionKey)
 pub(crate) struct Index {
     /// Scopes by the session that holds their lease.
     held: BTreeMap<SessionKey, BTreeSet<ScopeId>>,
-    /// Unbarred worker sessions by region, the newest last.
+    /// The worker sessions that are still allowed to renew, by region, the newest last.
     sink_sessions: SessionsByRegion,
-    /// Unbarred sessions of each application scope by region, the newest last.
+    /// The sessions of each application scope that are still allowed to renew, by region, the newest last.
     candidates: BTreeMap<ScopeId, SessionsByRegion>,
     open_promotions: BTreeSet<PromotionId>,
     /// Ended promotions, by end time.
@@ -99,7 +99,7 @@ impl Index {
             .insert(session_sort_key(session));
     }
 
-    /// Removes a session that was barred or deleted.
+    /// Removes a session that was deleted or is no longer allowed to renew.
     pub fn remove_session(&mut self, session: &Session) {
         if let Some(sink_sessions) = self.session_pool(&session.key).get_mut(&session.region) {
             sink_sessions.remove(&session_sort_key(session));
@@ -264,7 +264,7 @@ impl Machine {
         first.into_iter().chain(others).filter(keeps)
     }
 
-    /// Returns whether a region has more than one unbarred worker session.
+    /// Returns whether a region has more than one worker session that is still allowed to renew.
     pub(super) fn has_several_workers(&self, region: &RegionName) -> bool {
         self.index.sink_sessions.get(region).is_some_and(|all| all.len() > 1)
     }
@@ -318,7 +318,7 @@ impl Machine {
                     self.update_pending_notification(id);
                 }
             }
-            // The drivers may have changed, and a new driver has not been notified yet.
+            // The configured notification drivers may have changed, and a new driver has not been notified yet.
             RecordKey::Cluster => self.index.pending_notification = self.index.ended.clone(),
             RecordKey::Review(id) => self.index.update_review(*id, self.reviews.get(id)),
             _ => {}
@@ -352,7 +352,7 @@ impl Machine {
     /// Returns a copy for speculative execution. It omits long-ended records and all but the end of the audit log: no
     /// later decision depends on them, and the cost of copying them would grow with the cluster's age.
     pub fn clone_without_history(&self) -> Self {
-        /// The period of the controller's budget.
+        /// The period over which the controller's automatic promotions are counted against its daily budget.
         const A_DAY: Millis = Millis::mins(24 * 60);
         /// The number of recent audit entries that are searched for a duplicate refusal.
         const AUDIT_TAIL_LEN: usize = 32;

@@ -23,7 +23,8 @@ pub fn session_expires(session: &Session, timing: &Timing) -> LogTime {
     session.renewed_at + timing.expiry()
 }
 
-/// Returns when a lease expires: with its session, or earlier if its extension is being withheld.
+/// Returns when a lease expires: together with its session, or earlier if the latest renewals did not extend this
+/// lease.
 pub fn expires(lease: &Lease, session: &Session, timing: &Timing) -> LogTime {
     lease.withheld_from.unwrap_or(session.renewed_at) + timing.expiry()
 }
@@ -43,12 +44,12 @@ impl Machine {
         self.lease_expires(scope).filter(|end| now < *end).and(scope.lease.as_ref())
     }
 
-    /// Returns a session, if it is neither barred nor expired.
+    /// Returns a session, if it is still allowed to renew and has not expired.
     pub fn live_session(&self, key: &SessionKey) -> Option<&Session> {
         self.sessions.get(key).filter(|session| self.is_live(session))
     }
 
-    /// Returns the sessions that are neither barred nor expired.
+    /// Returns the sessions that are still allowed to renew and have not expired.
     pub fn live_sessions(&self) -> impl Iterator<Item = &Session> {
         self.sessions.values().filter(|session| self.is_live(session))
     }

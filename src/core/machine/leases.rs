@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 
 /// The time that a worker is allowed for connecting to its venues after its session was opened.
 const VENUE_CONNECT_ALLOWANCE: Millis = Millis::secs(30);
-/// The longest time for which a worker may ask that a released scope be kept for its return.
+/// The longest time for which a worker that releases its lease may keep the scope reserved for its own return.
 const MAX_KEEP_AFTER_RELEASE: Millis = Millis::secs(60);
 
 impl Machine {
@@ -87,8 +87,8 @@ impl Machine {
         Ok(Outcome::Reserved { token })
     }
 
-    /// Checks that a promotion may reserve a token. Returns the regions whose sinks it must seal (those with a fresh
-    /// report), and the regions that stay unsealed.
+    /// Checks that a promotion may reserve a token. Returns the regions whose sinks must confirm that they reject older
+    /// tokens (those with a fresh report), and the regions that are not waited for.
     fn may_reserve_for(
         &self,
         scope: &Scope,
@@ -104,11 +104,12 @@ impl Machine {
         }
         self.check_bound_facts(promotion)?;
         if scope.id.is_application() {
-            // Other standbys have nothing to seal, so a slow one must not delay the move.
+            // An application's other standby processes store no data, so a slow standby must not delay the move.
             let holder = (promotion.kind == Kind::Switchover).then(|| promotion.from.clone());
             return Ok((holder.into_iter().chain([region.clone()]).collect(), Vec::new()));
         }
-        // A stalled holder may never seal, so the promotion waits for its lease to expire instead.
+        // A stalled holder may never confirm that it has stopped writing, so the promotion waits for its lease to
+        // expire instead.
         let stalled_region = diagnose::stalled_holder(self, scope).map(|_| &promotion.from);
         let (required, unsealed): (Vec<_>, Vec<_>) =
             scope.policy.members.iter().cloned().partition(|member| {
@@ -149,8 +150,8 @@ impl Machine {
         Ok((vec![session.region.clone()], Vec::new()))
     }
 
-    /// Returns how many regrants count against the limit. The count is zero after a clean release, because the limit
-    /// only exists to stop a holder that keeps failing.
+    /// Returns how many recent grants inside the scope's own region count against the limit `regrant_max`. The count is
+    /// zero after a clean release, because the limit only exists to stop a holder that keeps failing.
     pub fn recent_regrants(&self, scope: &Scope) -> usize {
         if self.was_released(scope) {
             return 0;
@@ -165,7 +166,8 @@ impl Machine {
             && self.recent_regrants(scope) >= self.limits().regrant_max as usize
     }
 
-    /// Returns whether a session's process lost only its connection, or is a job, which is never restarted.
+    /// Returns whether a session's process is known not to have crashed: it only lost its connection, or it is a job,
+    /// which is never restarted.
     fn has_not_crashed(&self, session: &Session, id: &ScopeId) -> bool {
         let report = session.report.scopes.get(id);
         self.has_cluster_version(LIVENESS_SINCE)
@@ -248,9 +250,9 @@ impl Machine {
         Ok(Outcome::Granted { token: grant.token, start })
     }
 
-    /// Ends the holder's lease during a switchover, usually while other sinks are still sealing, so that the grant need
-    /// not wait for it. If the promotion is rolled back, the assigned region gets a regrant, as after any reserved
-    /// token.
+    /// Ends the holder's lease during a switchover, so that the grant need not wait for the lease to expire. Other
+    /// sinks are usually still being sealed at this point. If the promotion is rolled back, the assigned region is
+    /// granted the lease again under a new token.
     pub(super) fn handover(
         &mut self,
         context: &mut ApplyContext,
@@ -307,7 +309,8 @@ impl Machine {
         let has = report.map(|report| report.end).unwrap_or_default();
         let needs = match reservation.promotion {
             Some(_) => reservation.tail(),
-            // For a regrant, the region's own sealed end is final. Records that never became visible are in a fork.
+            // A grant inside the same region starts where that region's own sink was sealed. Records that never became
+            // visible are in a fork.
             None => sealed.get(&reservation.region).copied().unwrap_or_default(),
         };
         let known = scope
@@ -482,7 +485,8 @@ impl Machine {
             scope.moving = None;
             scope.phase = match (&scope.lease, scope.is_superseded()) {
                 (Some(_), false) => Phase::Active,
-                // A superseded lease is released or expires, and then the assigned region gets a regrant.
+                // A higher token was reserved, so this lease must be released or expire. The assigned region then gets
+                // a new lease.
                 (Some(_), true) => Phase::Draining,
                 (None, _) => Phase::Vacant,
             };
@@ -565,7 +569,8 @@ impl Machine {
         self.cluster.as_ref().map(|cluster| cluster.config.limits).unwrap_or_default()
     }
 
-    /// Records the ends of the sealed sinks, lists the unreached sinks, and returns the step's note.
+    /// Records the end position of each sink that now rejects older tokens and the sinks that were not reached. Returns
+    /// the step's note for the promotion's history.
     pub(super) fn record_seals(
         &mut self,
         context: &mut ApplyContext,

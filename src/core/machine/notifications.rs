@@ -45,7 +45,7 @@ impl Machine {
             return Ok(Outcome::Done); // Already delivered or refused.
         }
         let (event, driver) = (call.notice.event, &call.driver);
-        let refused = result.refused && event == Event::Moving; // Drivers cannot refuse other events.
+        let refused = result.refused && event == Event::Moving; // Drivers can refuse only an upcoming move.
         let tries = if result.tries == 1 { "try" } else { "tries" };
         let detail = match &result.failed {
             None => {
@@ -130,7 +130,7 @@ impl Machine {
         silence: &Silence,
     ) {
         if self.void_if_facts_changed(context, id).is_err() {
-            return; // The promotion is void, or a predicate blocks it and a later tick tries again.
+            return; // The promotion is void, or is blocked until a later tick retries it.
         }
         let Some(promotion) = self.promotions.get(&id) else { return };
         let Promotion { scope, from, to, people_needed, approvals, loss, .. } = promotion;
@@ -145,7 +145,7 @@ impl Machine {
         self.start_promotion(context, id);
     }
 
-    /// Drops the receipts of notices that are no longer sent.
+    /// Drops the delivery records of notifications that are no longer sent.
     pub(super) fn forget_receipts(&mut self, context: &mut ApplyContext) {
         let now = context.now();
         let stale: Vec<CallKey> = self
@@ -162,7 +162,8 @@ impl Machine {
     }
 }
 
-/// Returns whether the page about a promotion's lost region also asks for its approval.
+/// Returns whether the urgent notification about a lost region also asks for this promotion's approval, so that the
+/// promotion needs no separate one.
 pub fn shares_page(machine: &Machine, promotion: &Promotion) -> bool {
     let region = &promotion.from;
     let needs_approval = |scope: &&Scope| {
@@ -181,5 +182,6 @@ pub fn shares_page(machine: &Machine, promotion: &Promotion) -> bool {
         && is_with_isolation()
 }
 
-/// Requests that the controller opens within this time of a region's isolation share its page.
+/// Promotions that the controller requests within this time of a region's isolation are announced in the same urgent
+/// notification as the isolation.
 pub(crate) const SHARED_PAGE_WITHIN: Millis = Millis::secs(30);

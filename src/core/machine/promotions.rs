@@ -172,7 +172,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Ends a promotion before `Reserve`. A draining holder resumes writing.
+    /// Ends a promotion before its `Reserve` step. A holder that was told to stop writing resumes.
     fn stop_early(
         &mut self,
         context: &mut ApplyContext,
@@ -294,7 +294,8 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Moves a job's scope between two runs. No lease exists, so no writer is affected.
+    /// Assigns a job's scope to the promotion's target while the job is between two runs. No lease exists, so no writer
+    /// is affected.
     fn assign_idle(
         &mut self,
         context: &mut ApplyContext,
@@ -339,7 +340,8 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Checks that the holder reports `end` as its barrier, and that the target's copy ends there too.
+    /// Checks that the holder reports `end` as the last record that it wrote before it stopped, and that the target's
+    /// copy ends there too.
     fn verify_barrier(&self, promotion: &Promotion, end: Position) -> Result<(), Refusal> {
         let report = |region: &RegionName| self.sink_of(region, &promotion.scope).map(|(_, r)| r);
         let stopped = report(&promotion.from).and_then(|report| report.barrier);
@@ -350,7 +352,8 @@ impl Machine {
         Err(Refusal::TailMissing { has: target.seq, needs: end.seq })
     }
 
-    /// Returns the timings known at the end of a step. The write pause uses the sinks' timestamps if available.
+    /// Returns the promotion's measured durations as far as they are known at the end of a step. The length of the
+    /// write pause is computed from the sinks' timestamps if they are available.
     fn measure(
         &self,
         promotion: &Promotion,
@@ -359,7 +362,8 @@ impl Machine {
     ) -> Option<promotion::Measured> {
         let mut measured = promotion.measured.clone();
         match step {
-            // The scope will not remember when it became vacant, so record the outage up to this point.
+            // Later steps overwrite the time at which the scope lost its holder, so record the length of the outage so
+            // far.
             Step::Preflight if self.has_cluster_version(LIVENESS_SINCE) => {
                 let scope = self
                     .scopes

@@ -105,8 +105,9 @@ impl Machine {
         self.change_scope(context, id, |_| {});
     }
 
-    /// Decides the scope's open reviews in the name of the user who ordered the merge. They stay open if a sink has no
-    /// fresh report, or if fork rows contradict the primary's data; in that case a review is opened if there is none.
+    /// Closes the scope's open conflict reviews in the name of the user who ordered the merge. The reviews stay open if
+    /// a sink has no fresh report, or if fork rows contradict the primary's data; in that case a review is opened if
+    /// there is none.
     fn resolve_reviews_after_merge(
         &mut self,
         context: &mut ApplyContext,

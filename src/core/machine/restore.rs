@@ -37,7 +37,7 @@ impl Machine {
             Act::Part { part, records } => {
                 let (_, next) = self.restore_in_progress(context, restore.backup)?;
                 if *part < next {
-                    return Ok(Outcome::Restoring { next }); // A retry of an earlier part.
+                    return Ok(Outcome::Restoring { next }); // This part was already loaded, so this is a retry.
                 }
                 if *part > next {
                     return Err(invalid("part", format!("{part} is not the next one, {next}")));
@@ -281,8 +281,8 @@ impl Machine {
         }
     }
 
-    /// Marks the restore as approved. The sinks have reported their tokens by now, so the incarnation is raised above
-    /// any that they have seen.
+    /// Marks the restore as approved. The sinks have reported their tokens by now, so the incarnation (the first part
+    /// of a token) is raised above any that the sinks have seen.
     pub(super) fn approve_restore(&mut self, context: &mut ApplyContext) {
         let seen = self
             .sessions

@@ -1,4 +1,4 @@
-//! Rule changes: requested, approved, applied on the last approval, or ended otherwise.
+//! Commands that request, approve, deny and cancel rule changes. A rule change is applied with its last approval.
 
 use super::promotions::is_blank;
 use super::{ApplyContext, LEGACY_COMMAND_HASH, Machine};
@@ -242,8 +242,8 @@ impl Machine {
         }
     }
 
-    /// Sets a rule change's outcome without auditing it. A scheduled switchover that is cancelled or missed replaces the
-    /// outcome `applied` in this way.
+    /// Sets a rule change's outcome without auditing it. This is also used to replace the outcome `applied` when a
+    /// scheduled switchover is cancelled or missed.
     pub(super) fn set_rule_outcome(
         &mut self,
         context: &mut ApplyContext,

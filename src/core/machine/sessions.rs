@@ -18,7 +18,7 @@ use crate::types::feature::{APPLICATIONS_SINCE, RELEASE_TIME_SINCE, SEVERAL_WORK
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Timing};
 
-/// Renewals in a row without progress after which a lease is not extended (mode `auto`).
+/// The number of consecutive renewals without progress after which a lease in mode `auto` is no longer extended.
 pub const MAX_STALLED_RENEWALS: u32 = 3;
 
 impl Machine {
@@ -29,8 +29,8 @@ impl Machine {
     ) -> CommandResult {
         self.require_session_owner(context, &open.session, Some(&open.region))?;
         if let Some(session) = self.sessions.get(&open.session) {
-            // Accept only a retry of the original request. After a renewal or an expiry, the worker would time an old
-            // response from a new start.
+            // The session exists, so accept only a retry of the request that opened it. After a renewal or an expiry,
+            // the worker would wrongly count the deadlines of an old response from the time of this request.
             return match session.renew_seq == 0 && self.live_session(&open.session).is_some() {
                 true => Ok(Outcome::Renewed(self.renewal_response(&open.session))),
                 false => Err(Refusal::Expired { session: open.session.to_string() }),
@@ -49,7 +49,7 @@ impl Machine {
         Ok(Outcome::Renewed(self.renewal_response(&open.session)))
     }
 
-    /// Bars a worker's earlier sessions, unless another process still uses one.
+    /// Forbids a worker's earlier sessions to renew, unless another process still uses one of them.
     fn replace_earlier_sessions(
         &mut self,
         context: &mut ApplyContext,
@@ -66,7 +66,7 @@ impl Machine {
             .collect();
         for key in siblings {
             if let Some(session) = self.sessions.get_mut(&key) {
-                session.barred = true; // Its leases stay until they expire.
+                session.barred = true; // The session's leases stay until they expire.
                 self.index.remove_session(session);
                 context.touch(RecordKey::Session(key));
             }
@@ -74,7 +74,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Checks that an application still has its grant, and reports only on its own scope.
+    /// Checks that the configuration still allows an application to hold its scope, and that the application reports
+    /// only on that scope.
     fn may_renew_application(&self, renew: &Renew) -> Result<(), Refusal> {
         let Some((scope, service)) = renew.session.application() else { return Ok(()) };
         if let Some(region) = self.region_of(&renew.session) {
@@ -348,8 +349,8 @@ fn add_lease_to_response(answer: &mut Renewed, scope: &Scope, session: &Session,
     }
 }
 
-/// Extends a lease with this renewal, or withholds the extension so that the lease counts from the `last` renewal.
-/// Returns whether the scope's record changed.
+/// Extends a lease with this renewal, unless a higher token is reserved or the holder has stalled. A lease that is not
+/// extended expires counting from `last`, the time of the previous renewal. Returns whether the scope's record changed.
 fn extend_lease(
     context: &ApplyContext,
     session: &Session,
@@ -406,7 +407,8 @@ fn track_stall(
     }
 }
 
-/// Returns whether a report may be the response to a seal, barrier or tail directive: its seal or role has changed.
+/// Returns whether a worker's role or sealed state has changed between two reports, so that the later report may answer
+/// a promotion's directive.
 fn has_seal_or_role_changed(before: Option<&ScopeReport>, after: &ScopeReport) -> bool {
     before.is_none_or(|old| old.sealed != after.sealed || old.role != after.role)
 }

@@ -19,7 +19,7 @@ pub struct Silence {
     pub after: Millis,
     /// The end of the delay; absent until a notification is delivered.
     pub at: Option<Stamp>,
-    /// The rows that would be lost and the limit, if the limit is exceeded.
+    /// The number of rows that would be lost and the policy's limit on lost rows, if the loss exceeds that limit.
     pub too_much: Option<(Option<u64>, u64)>,
 }
 
@@ -47,7 +47,7 @@ impl Silence {
 
     /// Returns whether the delay has passed and the possible loss is within the policy's limit.
     pub fn is_in_effect(&self, now: Stamp) -> bool {
-        // The reduced requirement applies only once both clocks have reached the deadline.
+        // Fewer approvals suffice only once both log time and wall time have reached the end of the delay.
         let over = self.at.is_some_and(|at| now.log >= at.log && now.wall >= at.wall);
         over && self.too_much.is_none()
     }

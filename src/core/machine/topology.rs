@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 
 /// The longest time that a retiring scope waits for its last batch.
 const RETIRE_WITHIN: Millis = Millis::mins(10);
-/// The time within which trades from before the approval reach the holder.
+/// The maximum time that trades from before the approval of a scope's retirement are assumed to need to reach the
+/// holder.
 const DELIVERY_MARGIN: Millis = Millis::secs(5);
 
 impl Machine {

@@ -53,7 +53,8 @@ fn redirect_notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
     })
 }
 
-/// Returns the calls to drivers that have not redirected a scope yet, each with its last error, if any.
+/// Returns the deliveries to traffic drivers that have not yet redirected clients to a scope's current primary, each
+/// with its last error, if any.
 pub fn pending_redirects(machine: &Machine, scope: &Scope) -> Vec<PendingDelivery> {
     let drivers = machine.cluster().map(|cluster| &cluster.config.traffic);
     let Some(drivers) = drivers.filter(|drivers| !drivers.is_empty()) else { return Vec::new() };
@@ -72,7 +73,8 @@ pub fn pending_redirects(machine: &Machine, scope: &Scope) -> Vec<PendingDeliver
     drivers.keys().filter_map(call).collect()
 }
 
-/// Returns the calls that name each scope's primary to the drivers that have already redirected it.
+/// Returns the deliveries that repeat each scope's current primary to the traffic drivers that have already redirected
+/// clients to it.
 pub fn completed_redirects(machine: &Machine) -> Vec<PendingDelivery> {
     let drivers = machine.cluster().map(|cluster| &cluster.config.traffic);
     let scopes = machine.scopes().values().flat_map(|scope| {
@@ -111,7 +113,8 @@ fn preflight_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> 
     })
 }
 
-/// Returns the preflight call to each driver that may refuse a promotion, with its receipt, if any.
+/// Returns the request for consent to each traffic driver that may refuse a promotion, with the driver's recorded
+/// response, if any.
 fn preflight_responses<'m>(
     machine: &'m Machine,
     promotion: &Promotion,
@@ -132,7 +135,7 @@ fn preflight_responses<'m>(
     })
 }
 
-/// Returns the preflight calls whose responses a promotion still waits for.
+/// Returns the requests for consent that traffic drivers have not answered yet, and that a promotion still waits for.
 pub fn pending_drivers(machine: &Machine, promotion: &Promotion) -> Vec<PendingDelivery> {
     let over = |receipt: Option<&Receipt>| receipt.is_some_and(Receipt::is_final);
     preflight_responses(machine, promotion)

@@ -38,7 +38,7 @@ impl Machine {
             return Err(unknown_region(&report.region.0));
         };
         if record.reported_at.is_none_or(|last| now.since(last) >= fresh) {
-            record.troubles.clear(); // The faults during the gap between the reports are unknown.
+            record.troubles.clear(); // Faults may have ended during the gap between reports.
         }
         record.report = report.report.clone();
         record.reported_at = Some(now);
@@ -328,7 +328,8 @@ impl Machine {
         })
     }
 
-    /// Returns a difference if a job has run since the request, or the limit that required approval has passed.
+    /// Returns the reason why a waiting request no longer needs approval: the scope's job has run since the request, or
+    /// the controller's cooldown or daily budget no longer applies.
     fn obsolete_approval_need(&self, scope: &Scope, promotion: &Promotion) -> Option<Difference> {
         let difference = |name: PredicateName, bound: &str, now: &str| Difference {
             field: name.to_string(),

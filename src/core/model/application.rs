@@ -20,7 +20,7 @@ pub const NOT_TRACKED: &str = "not tracked";
 /// The name of the check that reports a failing program.
 pub const PROGRAM_CHECK: &str = "program";
 
-/// The `kept_until` of a job's scope between two runs.
+/// The value of `Scope::kept_until` that marks the scope of a job between two runs.
 pub(crate) const IDLE: LogTime = LogTime(u64::MAX);
 /// The key in a report's checks that marks a job. Its verdict is `inconclusive` while the job is due.
 const JOB_KEY: &str = "job";
@@ -85,8 +85,8 @@ impl WorkerReport {
 }
 
 impl ScopeReport {
-    /// Records that an application's program has failed. If it `keeps_failing`, the holder is degraded, and the
-    /// scope can be moved at once.
+    /// Records that an application's program has failed. If `keeps_failing` is set, the holder counts as degraded, and
+    /// the scope can be moved at once.
     pub fn set_program_failure(&mut self, cause: &str, keeps_failing: bool) {
         let result = CheckResult::Fail(cause.to_owned());
         self.set_named_check(PROGRAM_CHECK, &result);

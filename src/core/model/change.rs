@@ -27,13 +27,13 @@ pub enum Change {
         /// The number of missing approvals.
         missing: u32,
     },
-    /// The holder's region stays unreachable for longer.
+    /// The holder's region must stay unreachable for longer before it counts as lost.
     Silence {
         region: RegionName,
         /// The remaining time.
         span: Millis,
     },
-    /// Time passes.
+    /// More time must pass before the promotion is allowed.
     Wait {
         /// The remaining time.
         span: Millis,
@@ -56,7 +56,7 @@ pub enum Change {
         /// The names of the checks.
         checks: Vec<String>,
     },
-    /// The region's queues drain after a partition.
+    /// The region must finish sending and receiving the records that were queued during a partition.
     Level { region: RegionName },
     /// The region's clock is corrected.
     ClockRight { region: RegionName },
@@ -65,7 +65,7 @@ pub enum Change {
         /// The user who paused the scope.
         owner: String,
     },
-    /// The cluster is restored under an incarnation above what the sinks have seen.
+    /// The cluster must be restored with an incarnation (the first part of a token) above any that the sinks have seen.
     HigherIncarnation,
     /// More users approve the restore.
     RestoreAgreed {
@@ -149,7 +149,8 @@ pub(crate) fn smallest_change_set<'a>(
     Some(least)
 }
 
-/// Adds a change unless it is a duplicate. Two waits, or two silences of one region, merge into the longer one.
+/// Adds a change unless it is a duplicate. Two `Wait` changes, or two `Silence` changes for one region, are merged into
+/// the longer one.
 fn merge_change(into: &mut Vec<Change>, change: &Change) {
     for known in into.iter_mut() {
         match (known, change) {

@@ -14,13 +14,16 @@ use std::fmt;
 
 /// The maximum length of a cause. It is bounded because every renewal writes the causes to the Raft log.
 const CAUSE_BYTES_MAX: usize = 200;
-/// Key prefix for the last validation round that a worker finished.
+/// The prefix of the key in a report's `checks` that carries the number of the last finished validation round.
 const ROUND_PREFIX: &str = "validated ";
-/// Key prefix for the token under which every entry of a worker's cache was read.
+/// The prefix of the key in a report's `checks` that carries the token under which all of the worker's cache entries
+/// were read.
 const CACHE_TOKEN_PREFIX: &str = "cached under ";
-/// Key that is present while a check keeps failing after a rejoin or a merge.
+/// The key that is present in a report's `checks` while a check keeps failing after the region rejoined or forks were
+/// merged.
 const ESCALATED_KEY: &str = "escalated";
-/// Key that is present after a process loses its session, until the same process holds the scope.
+/// The key that is present in a report's `checks` after a process has lost its session, until the same process holds
+/// the scope.
 const RESUMED_KEY: &str = "resumed";
 
 /// A check of one region's copy of a scope.
@@ -36,7 +39,7 @@ pub enum Check {
     Structure,
     /// Rows equal those of another region at the same position.
     Digest,
-    /// A sample of candles equals a computation from this region's trades.
+    /// A sample of the stored candles equals the candles recomputed from this region's trades.
     Recompute,
     /// The newest record is within the tier's lag limit.
     Staleness,
@@ -139,7 +142,7 @@ pub enum CheckResult {
     Pass,
     /// A fault, with its cause.
     Fail(String),
-    /// The evidence was unavailable. Never displayed as a pass.
+    /// The data needed for the check was unavailable. This result is never displayed as a pass.
     Inconclusive(String),
 }
 

@@ -273,7 +273,8 @@ pub struct OpenSession {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renew {
     pub session: SessionKey,
-    /// The previous renewal's number plus one. Repeating the previous number gets a response but changes nothing.
+    /// The previous renewal's sequence number plus one. A renewal that repeats the previous number gets a response but
+    /// changes nothing.
     pub seq: u64,
     pub report: WorkerReport,
 }
@@ -286,7 +287,8 @@ pub struct EndSession {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserve {
     pub scope: ScopeId,
-    /// `None` for a first grant or a regrant.
+    /// The promotion that the token is reserved for. `None` for a first grant, or for a new grant inside the assigned
+    /// region.
     pub promotion: Option<PromotionId>,
     /// The session that will hold the lease.
     pub candidate: SessionKey,
@@ -307,7 +309,7 @@ pub struct Release {
     pub token: Token,
     /// The end position of the holder's chain.
     pub end: Position,
-    /// How long to keep the scope for this worker's return.
+    /// How long the scope stays reserved for this worker, in case the worker returns.
     pub keep_for: Option<Millis>,
 }
 
@@ -336,7 +338,7 @@ pub struct RequestPromotion {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approve {
     pub promotion: PromotionId,
-    /// Required if the requester gave no reason.
+    /// The reason for the approval. It is required if the requester gave no reason.
     pub reason: Option<String>,
     /// The serial number of the approver's certificate, for the audit log.
     pub certificate: Option<String>,
@@ -392,9 +394,10 @@ pub enum Done {
     Note(String),
     /// The step had nothing to do, for the given reason.
     Skipped(String),
-    /// The result of `drain`: the barrier that the target and the replica have reached.
+    /// The result of the `drain` step: the position of the holder's last record, which the target and the replica have
+    /// reached.
     Barrier(Position),
-    /// The result of `seal`.
+    /// The result of the `seal` step, in which the sinks start to reject older tokens.
     Sealed {
         /// The region and end position of each sealed sink.
         ends: Vec<(RegionName, Position)>,
@@ -414,7 +417,7 @@ pub struct StepFailed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollback {
     pub scope: ScopeId,
-    /// `None` for a regrant.
+    /// The promotion to roll back, or `None` to roll back an unfinished grant inside the assigned region.
     pub promotion: Option<PromotionId>,
     pub why: String,
 }
@@ -502,7 +505,7 @@ pub struct ProposeRules {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApproveRules {
     pub rule: RuleId,
-    /// Required if the requester gave no reason.
+    /// The reason for the approval. It is required if the requester gave no reason.
     pub reason: Option<String>,
     /// The serial number of the approver's certificate, for the audit log.
     pub certificate: Option<String>,
@@ -610,7 +613,7 @@ pub enum Outcome {
         /// The position after which the epoch's first record is written.
         start: Position,
     },
-    /// A promotion was opened, or joined.
+    /// A promotion was requested or approved.
     Promotion {
         id: PromotionId,
         /// The number of approvals still needed.
@@ -618,7 +621,7 @@ pub enum Outcome {
     },
     /// A review was opened.
     Review { id: u64 },
-    /// A rule change was opened, or joined.
+    /// A rule change was requested or approved.
     Rule {
         id: RuleId,
         /// The number of approvals still needed; at zero the change has been applied.
@@ -639,7 +642,7 @@ pub struct Renewed {
     pub session: SessionKey,
     /// The renewal's sequence number.
     pub seq: u64,
-    /// The log time at which it was applied.
+    /// The log time at which the renewal was applied.
     pub now: LogTime,
     /// Leases that this renewal extended.
     pub extended: Vec<Extended>,

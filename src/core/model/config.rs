@@ -78,7 +78,8 @@ pub struct Limits {
     pub behind_max: Millis,
     /// The data age from which an emergency promotion may be requested.
     pub emergency_age: Millis,
-    /// The maximum number of unapproved regrants within `regrant_window`.
+    /// The maximum number of times within `regrant_window` that a scope's own region gets the lease again without
+    /// approval.
     pub regrant_max: u32,
     /// The period within which regrants count against `regrant_max`.
     pub regrant_window: Millis,
@@ -137,7 +138,7 @@ pub struct ClusterConfig {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u64>))]
     pub detection: BTreeMap<ScopeId, Millis>,
-    /// The warm and cold scopes that remove their data at this age.
+    /// The age at which data is removed, for each warm or cold scope that has a retention period.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u64>))]
     pub retention: BTreeMap<ScopeId, Millis>,

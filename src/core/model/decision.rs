@@ -40,7 +40,7 @@ impl fmt::Display for Verdict {
 pub enum PredicateName {
     /// The target keeps a copy, and residency allows the data there.
     Residency,
-    /// The region named as holder is the one assigned.
+    /// The region that the request names as the holder is the scope's assigned region.
     Holder,
     /// The old holder is reachable (switchover) or lost (failover).
     Primary,
@@ -52,7 +52,7 @@ pub enum PredicateName {
     Lease,
     /// The target's worker has a live session and a fresh report.
     Candidate,
-    /// Enough sinks can be sealed.
+    /// Enough sinks are reachable to fence off the old holder.
     Sinks,
     /// The amount of the primary's data that the target lacks.
     Behind,
@@ -125,7 +125,7 @@ pub struct Predicate {
     /// The age of the value.
     pub age: Option<Millis>,
     pub verdict: Verdict,
-    /// Whether a failure blocks the promotion.
+    /// Whether the promotion is blocked if this condition does not hold.
     pub hard: bool,
     /// Alternative sets of changes that would make the predicate hold.
     pub turned_by: ChangeAlternatives,
@@ -155,11 +155,11 @@ impl fmt::Display for Predicate {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Choice {
-    /// Proceed.
+    /// The promotion proceeds without further approval.
     Act,
     /// Open a request and wait for approvals.
     Ask,
-    /// Refuse.
+    /// The promotion is refused.
     Refuse,
 }
 

@@ -34,9 +34,9 @@ pub struct Drain {
     pub people: BTreeMap<OperatorId, Approval>,
     /// The start of the drain.
     pub at: Stamp,
-    /// The end, in log time. It ends when both clocks have passed their limit.
+    /// The end of the drain in log time. The drain expires only once both `until_log` and `until_wall` have passed.
     pub until_log: LogTime,
-    /// The end, in wall-clock time.
+    /// The end of the drain in wall-clock time.
     pub until_wall: WallTime,
     /// The scopes that moved away and will return.
     pub left: BTreeSet<ScopeId>,

@@ -110,8 +110,8 @@ impl HeldLeases {
         true
     }
 
-    /// Returns whether leases have expired because the cluster stopped responding. A lease that a response did not
-    /// extend expires on its own, without affecting the session's other leases.
+    /// Returns whether the session's leases have expired because the cluster stopped responding. A single lease that
+    /// the cluster declined to extend does not count: it expires without affecting the session's other leases.
     pub fn has_session_expired(&self, now: BootNs) -> bool {
         now >= self.session_deadline && !self.held.is_empty()
     }

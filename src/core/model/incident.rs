@@ -8,7 +8,8 @@ use crate::types::name::Name;
 use crate::types::time::{Millis, Stamp};
 use serde::{Deserialize, Serialize};
 
-/// The controller may request a failover this long before its incident is recorded. No notice is sent in between.
+/// The longest time by which the controller's failover request may precede the recording of the incident that caused
+/// it. No notice is sent in between.
 const RECORDED_WITHIN: Millis = Millis::secs(2);
 
 /// An incident that has paged.
@@ -49,7 +50,7 @@ pub struct CloseIncident {
 }
 
 impl IncidentRecord {
-    /// Returns whether the controller requested a failover because of this incident.
+    /// Returns whether `promotion` is a failover that the controller requested because of this incident.
     pub fn explains(&self, promotion: &Promotion) -> bool {
         is_automatic_failover(promotion)
             && self.opening.scopes.contains(&promotion.scope)

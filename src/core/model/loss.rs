@@ -61,13 +61,13 @@ impl Loss {
         }
     }
 
-    /// Returns the text for the audit chain.
+    /// Formats the loss as it is written into audit entries.
     pub fn audited(&self, scope: &ScopeId) -> String {
         if scope.is_application() { NOT_TRACKED.to_owned() } else { self.to_string() }
     }
 }
 
-/// This text is hashed into the audit chain.
+/// Formats the loss. The wording must not change, because it is hashed into the audit chain.
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.known, self.records) {

@@ -11,7 +11,7 @@ pub enum NodeCondition {
     Restored,
     /// The node has not applied an entry that another node applied ten seconds ago.
     Behind,
-    /// It has lost the disk that it joined with, and must be replaced.
+    /// The node has lost the disk that it joined with, and must be replaced.
     Wiped,
 }
 

@@ -1,13 +1,15 @@
 //! Notifications: notices for users, the drivers that deliver them, and escalation when users do not respond.
 //!
 //! There is no queue. The notices are derived from the state machine ([`crate::machine::notify::due::notices`]),
-//! deliveries are stored there as receipts, and [`crate::machine::notify::due::calls`] returns the difference. A new
-//! leader therefore continues where the previous one stopped, and does not resend a notice whose delivery is recorded.
+//! deliveries are stored there as receipts, and [`crate::machine::notify::due::due_deliveries`] returns the difference.
+//! A new leader therefore continues where the previous one stopped, and does not resend a notice whose delivery is
+//! recorded.
 //!
 //! Invariants:
-//!  1. A delivery that has succeeded is never due again.
-//!  2. A later escalation level is notified after its delay, or immediately if delivery to all earlier levels failed.
-//!  3. A notice older than [`NOTICE_AGE_MAX`] is not sent, because a page about the past is of no use.
+//!
+//! 1. A delivery that has succeeded is never due again.
+//! 2. A later escalation level is notified after its delay, or immediately if delivery to all earlier levels failed.
+//! 3. A notice older than [`NOTICE_AGE_MAX`] is not sent, because a page about the past is of no use.
 
 use crate::model::config::CLUSTER_VERSION_MIN;
 use crate::model::promotion::Kind;
@@ -55,14 +57,15 @@ impl Notify {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EscalationLevel {
-    /// The delay after the event, while it still needs action.
+    /// How long after the event this level is notified, if the event still needs action.
     pub after: Millis,
     /// The drivers to notify.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub ring: Vec<Name>,
 }
 
-/// Prints the released type name, because before cluster version 3 a hash of this `Debug` text is part of the state.
+/// Prints the type name that earlier releases used, because before cluster version 3 a hash of this `Debug` text is
+/// part of the state.
 impl fmt::Debug for EscalationLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Rung").field("after", &self.after).field("ring", &self.ring).finish()
@@ -186,7 +189,7 @@ pub enum Event {
     LongPause,
     /// A test notification.
     Test,
-    /// A break-glass promotion was made.
+    /// One approver started a promotion without the other required approvals (break-glass).
     Alone,
     /// A scope has a new holder. Sent to traffic drivers only.
     Leads,
@@ -297,7 +300,8 @@ pub(crate) enum Audience {
     AllLevels,
     /// The levels that escalation reaches within this time.
     Within(Millis),
-    /// No level. A notice that resolves an alert still goes to the drivers that keep alerts open.
+    /// No escalation level receives the notice. A notice that resolves an alert still goes to the drivers that keep
+    /// alerts open.
     NoLevel,
 }
 
@@ -378,12 +382,12 @@ impl PendingDelivery {
 pub struct OnSilence {
     /// The delay after the first delivered notification.
     pub after: Millis,
-    /// The kinds of promotion that it applies to.
+    /// The kinds of promotion that the policy applies to.
     pub kinds: Vec<Kind>,
-    /// The number of approvals that then suffices; at least 1.
+    /// The number of approvals that suffices after the delay; at least 1.
     pub people: u32,
-    /// The largest known loss, in rows, for which it applies. It never applies to an unknown loss. Writes after the
-    /// holder's last report are not counted.
+    /// The largest known loss, in rows, for which the policy applies. The policy never applies to an unknown loss.
+    /// Writes after the holder's last report are not counted.
     pub max_loss_rows: u64,
 }
 

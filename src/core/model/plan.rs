@@ -15,7 +15,8 @@ use std::fmt;
 pub enum Step {
     /// Checks every hard predicate again.
     Preflight,
-    /// The holder stops at a barrier, and the target receives everything up to it.
+    /// The holder stops writing and appends a final record (the barrier), and the target receives everything up to that
+    /// record.
     Drain,
     /// Reserves the next token.
     Reserve,
@@ -25,13 +26,13 @@ pub enum Step {
     FetchTail,
     /// Grants the lease. The promotion cannot be rolled back after this step.
     Grant,
-    /// The candidate writes.
+    /// The new holder starts to write.
     Activate,
     /// Caches drop the entries that were read under the old epoch.
     InvalidateCaches,
     /// Traffic drivers redirect clients.
     Redirect,
-    /// Replicas follow the new epoch and agree with it.
+    /// The replicas follow the new epoch, and their data is checked.
     Validate,
     /// Records timings and losses.
     Report,
@@ -132,14 +133,14 @@ impl Plan {
         }
     }
 
-    /// Turns this into the plan for a job between two runs, which has no holder to stop or start. The scope is
-    /// assigned to the target with the last step, and the next run is granted there.
+    /// Converts this plan into the plan for a job between two runs, which has no holder to stop or start. The last step
+    /// assigns the scope to the target, and the job's next run gets its lease there.
     #[must_use]
     pub fn assignment_only(self) -> Self {
         Self { steps: vec![Step::Preflight, Step::Report], sinks_needed: 0, ..self }
     }
 
-    /// Returns whether this plan makes no grant.
+    /// Returns whether this plan only changes the scope's assigned region, without granting a lease.
     pub fn only_assigns(&self) -> bool {
         !self.steps.contains(&Step::Grant)
     }

@@ -97,7 +97,8 @@ impl FromStr for Kind {
     }
 }
 
-/// The facts that approvals are bound to. A change to any of them voids the approvals.
+/// The terms of a promotion that users approve, such as its plan and its maximum data loss. A change to any of them
+/// voids the approvals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BoundFacts {
@@ -107,13 +108,14 @@ pub struct BoundFacts {
     pub kind: Kind,
     /// Hash of the plan: steps, sinks, policy version.
     pub plan: Hash,
-    /// The verdict, not the value, of each hard predicate.
+    /// Whether each mandatory condition held. The measured values behind the verdicts are not included.
     pub verdicts: BTreeMap<PredicateName, Verdict>,
     /// The largest data loss that the approvals accept.
     pub loss_ceiling: Loss,
 }
 
-/// A fact that changed after the promotion was requested.
+/// An approved term of a promotion, such as its plan or its maximum loss, that changed after the promotion was
+/// requested.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Difference {
@@ -125,7 +127,7 @@ pub struct Difference {
 }
 
 impl BoundFacts {
-    /// Returns the bound facts that differ in `now`. Predicates are compared by verdict, not by value, and a smaller
+    /// Returns the approved terms that differ in `now`. Predicates are compared by verdict, not by value, and a smaller
     /// loss is not a difference.
     pub fn differences(&self, now: &Self) -> Vec<Difference> {
         let mut found = Vec::new();
@@ -189,20 +191,20 @@ pub enum Outcome {
     Done,
     /// Undone before the grant; the old holder resumes or the scope is vacant.
     RolledBack { why: String },
-    /// Another promotion replaced it.
+    /// Another promotion replaced this promotion.
     Superseded {
-        /// The promotion that took its place.
+        /// The promotion that replaced this one.
         by: PromotionId,
     },
-    /// An approver denied it.
+    /// An approver denied the promotion.
     Denied { by: OperatorId, why: String },
-    /// Its requester or an approver withdrew it.
+    /// The requester or an approver withdrew the promotion.
     Cancelled { by: Actor },
-    /// It was not approved in time.
+    /// The promotion was not approved in time.
     Expired,
-    /// The approved facts changed.
+    /// Something that users approved, such as the plan or the maximum loss, changed.
     Void {
-        /// The facts that changed.
+        /// The values that changed, each with its approved and its current value.
         differences: Vec<Difference>,
     },
 }
@@ -261,8 +263,8 @@ pub struct StepRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Measured {
-    /// From the old holder's last visible write to the new one's first, by their journals. After a lost holder, it
-    /// starts at that holder's last renewal.
+    /// The time from the old holder's last visible write to the new holder's first, according to their write journals.
+    /// If the old holder was lost, the time is counted from its last renewal.
     pub write_pause_ms: Option<u64>,
     /// The time from the last approval until the scope was active.
     pub move_ms: Option<u64>,
@@ -286,11 +288,12 @@ pub struct Promotion {
     pub reason: Option<String>,
     /// The time of the request.
     pub opened: Stamp,
-    /// The expiry of the request in log time. The earlier of the two expiries applies.
+    /// The expiry of the request in log time. The request expires as soon as this time or `expires_wall` has passed.
     pub expires_log: LogTime,
     /// The expiry of the request in wall-clock time.
     pub expires_wall: WallTime,
-    /// The facts that approvals are bound to. A change to any of them voids the approvals.
+    /// The terms that users approve, such as the plan and the maximum data loss. A change to any of them voids the
+    /// approvals.
     pub bound: BoundFacts,
     pub plan: Plan,
     /// Hash of the evidence (predicates with their values) at the request.
@@ -309,11 +312,11 @@ pub struct Promotion {
     /// The session that will hold the lease.
     pub candidate: Option<SessionKey>,
     pub steps: Vec<StepRecord>,
-    /// The barrier of a switchover, once sealed.
+    /// The position of the old holder's last record in a switchover, once the holder has stopped writing.
     pub barrier: Option<Position>,
     /// Where the new epoch starts.
     pub start: Option<Position>,
-    /// Sinks that were not reached.
+    /// The regions whose sinks could not be reached and told to reject older tokens.
     pub unsealed: Vec<RegionName>,
     /// The latest estimate of the possible loss.
     pub loss: Loss,
@@ -337,9 +340,9 @@ impl Promotion {
         self.start.is_some()
     }
 
-    /// Returns whether the promotion needs no approvals of its own: it is a scheduled switchover or part of a drain,
-    /// both approved in advance, or it switches a feed to or from another region's stand-in. These are the only
-    /// switchovers that the controller requests.
+    /// Returns whether the promotion needs no approvals of its own. That is true of a scheduled switchover and of a
+    /// move for a region drain, which are both approved in advance, and of a change of the feed that serves a region.
+    /// These are the only switchovers that the controller requests.
     pub fn is_preapproved(&self) -> bool {
         self.requester == Actor::Controller && self.kind == Kind::Switchover
     }

@@ -41,7 +41,7 @@ pub fn digest(forks: &ForksByRegion) -> Hash {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Fates {
-    /// Rows that had missing trades, which the current data now includes.
+    /// The number of fork rows with trades that the current data lacked and now includes.
     pub merged: u64,
     /// Rows equal to the current data.
     pub duplicate: u64,
@@ -107,14 +107,14 @@ pub struct ReconcileResult {
 pub enum End {
     /// Every row was processed.
     Settled {
-        /// The counts by result.
+        /// The number of fork rows with each outcome, such as merged or duplicate.
         fates: Fates,
         /// The number of trades that were added.
         trades: u64,
         /// The chain's end after the merge.
         at: Position,
     },
-    /// Nothing was changed.
+    /// The merge failed and changed nothing.
     Failed { why: String },
 }
 

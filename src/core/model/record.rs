@@ -52,7 +52,8 @@ pub enum RecordKey {
     Scheduled(ScopeId),
     /// The latest merge of a scope's forks.
     Reconciliation(ScopeId),
-    /// The audit log's retention marks: its current start, and the positions at which it may be truncated later.
+    /// The saved heads of the audit chain: the position at which the retained audit log starts, and the positions at
+    /// which it may be truncated later.
     AuditMarks,
     /// A scope that was removed from the configuration.
     Retired(ScopeId),
@@ -166,10 +167,10 @@ pub struct Review {
     pub scope: ScopeId,
     /// A description of the conflict, without data values.
     pub what: String,
-    /// The time it was opened.
+    /// The time at which the review was opened.
     pub at: Stamp,
-    /// The user who claimed it, and when.
+    /// The user who is working on the review, and the time at which they claimed it.
     pub claimed: Option<(crate::model::users::OperatorId, Stamp)>,
-    /// The deciding user, the decision and the reason.
+    /// The user who decided the review, the text of the decision, and its time.
     pub decided: Option<(crate::model::users::OperatorId, String, Stamp)>,
 }

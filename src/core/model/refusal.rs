@@ -30,7 +30,7 @@ pub enum Refusal {
     /// The session expired before this renewal.
     #[error("session {session} ran out; open a new one")]
     Expired { session: String },
-    /// The renewal is not the next one.
+    /// The renewal's sequence number does not follow the previous renewal's.
     #[error("renewal {got} is not the next one, {want}")]
     WrongSequence {
         /// The received number.
@@ -93,10 +93,10 @@ pub enum Refusal {
         shown: Token,
         current: Token,
     },
-    /// Another promotion is past its point of reservation.
+    /// Another promotion of the scope has already reserved a token.
     #[error("{promotion} is moving {scope}")]
     Moving { scope: ScopeId, promotion: PromotionId },
-    /// The scope is not in a phase that allows this.
+    /// The scope's phase does not allow the command.
     #[error("{scope} is {phase}; this needs {needs}")]
     WrongPhase {
         scope: ScopeId,
@@ -108,14 +108,14 @@ pub enum Refusal {
     /// A request of the same kind is already waiting.
     #[error("{promotion} asks for the same already")]
     AlreadyAsked { promotion: PromotionId },
-    /// Required sinks have not confirmed the seal.
+    /// Some of the required sinks have not confirmed that they reject older tokens.
     #[error("{scope}: sinks not sealed yet: {missing}")]
     NotSealed {
         scope: ScopeId,
         /// The regions of the unsealed sinks, separated by commas.
         missing: String,
     },
-    /// The candidate lacks what a sealed sink holds.
+    /// The future holder lacks records that a sealed sink has.
     #[error("the candidate stands at {has} and must have {needs} first")]
     TailMissing {
         /// The sequence number of the candidate's last record.
@@ -126,14 +126,14 @@ pub enum Refusal {
     /// No live session of a worker in the region.
     #[error("no worker with a live session in {region} for {scope}")]
     NoCandidate { region: RegionName, scope: ScopeId },
-    /// The limit of unapproved regrants is reached.
+    /// The scope's region has been granted the lease again without approval too often.
     #[error("{scope} was regranted {count} times within the window; it takes a person now")]
     RegrantLimit {
         scope: ScopeId,
         /// The number of regrants.
         count: u32,
     },
-    /// A hard predicate failed.
+    /// A mandatory condition of the promotion does not hold.
     #[error("{kind} of {scope} to {to} is refused: {}", describe_blocking(.predicates, Predicate::to_string))]
     Predicates { kind: Kind, scope: ScopeId, to: RegionName, predicates: Vec<Predicate> },
     /// No such promotion.
@@ -142,7 +142,7 @@ pub enum Refusal {
     /// The promotion has ended.
     #[error("{promotion} is over: {outcome}")]
     Ended { promotion: PromotionId, outcome: String },
-    /// The promotion has passed the step at which this was possible.
+    /// The promotion has passed the last step at which the command was possible.
     #[error("{promotion} is past {step}; {hint}")]
     TooLate {
         promotion: PromotionId,
@@ -151,11 +151,11 @@ pub enum Refusal {
         /// The suggested alternative.
         hint: String,
     },
-    /// The approved facts have changed.
+    /// Something that users approved, such as the plan or the maximum loss, has changed.
     #[error("{promotion} is void: {}", describe_differences(.differences))]
     Void {
         promotion: PromotionId,
-        /// The facts that changed.
+        /// The values that changed, each with its approved and its current value.
         differences: Vec<Difference>,
     },
     /// The plan differs from the one named in the request.
@@ -200,7 +200,7 @@ pub enum Refusal {
     /// The promotion is at another step.
     #[error("{promotion} is not at {step}")]
     NotAtStep { promotion: PromotionId, step: String },
-    /// The idempotency key was used for something else.
+    /// The idempotency key was already used for a different command.
     #[error("idempotency key {key} was used for another request")]
     KeyReused { key: String },
     /// The cluster's version does not have this command yet.
@@ -220,7 +220,7 @@ pub enum Refusal {
     /// This user has already approved.
     #[error("{operator} stands behind {rule} already; it needs another person")]
     SamePersonRule { operator: OperatorId, rule: RuleId },
-    /// Another change of the same kind waits.
+    /// Another rule change of the same kind is waiting for approval.
     #[error("{rule} asks for a change of that kind already")]
     RuleWaits { rule: RuleId },
     /// The cluster was restored, and the restore is not approved yet.
@@ -237,10 +237,10 @@ pub enum Refusal {
     /// The cluster was restored, and leases of the previous cluster may still be live.
     #[error("leases of the cluster that this one was restored from may live until {until}")]
     Quiet {
-        /// The log time at which they will have expired.
+        /// The log time at which the previous cluster's leases will have expired.
         until: LogTime,
     },
-    /// After a restore another region has more than the one that is assigned.
+    /// After a restore, another region has more records than the scope's assigned region.
     #[error(
         "{scope}: {region} has {records} records that {candidate} lacks; ask for a failover to {region}"
     )]

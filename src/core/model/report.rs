@@ -24,9 +24,10 @@ pub struct WorkerReport {
     /// The status of each scope of which the worker stores a copy.
     pub scopes: BTreeMap<ScopeId, ScopeReport>,
     pub disk: DiskState,
-    /// Offset of its wall clock against the cluster's time, in milliseconds; positive is ahead.
+    /// The offset of the worker's wall clock from the cluster's time, in milliseconds; positive if the worker's clock
+    /// is ahead.
     pub clock_offset_ms: i64,
-    /// The uncertainty of that offset, in milliseconds.
+    /// The uncertainty of `clock_offset_ms`, in milliseconds.
     pub clock_within_ms: u64,
     /// The bytes in the worker's event log that its slowest consumer has not acknowledged.
     pub queue_bytes: u64,
@@ -37,20 +38,20 @@ pub struct WorkerReport {
     pub arrived_ago: BTreeMap<RegionName, Millis>,
     /// The reachability of other regions' workers over the data path.
     pub reach: BTreeMap<RegionName, Path>,
-    /// Writes rejected by its sinks since start, by scope.
+    /// The number of writes that the worker's sinks have rejected since the worker started, by scope.
     pub fenced: BTreeMap<ScopeId, u64>,
 }
 
-/// One sink of one scope.
+/// A worker's status report on its copy of one scope.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeReport {
     pub role: Role,
-    /// The `rev` of the directive that the worker follows.
+    /// The revision (`rev`) of the directive that the worker follows.
     pub rev: u64,
     /// The token under which the worker writes or replicates.
     pub token: Token,
-    /// The highest token its sink has stored.
+    /// The highest token that the worker's sink has stored.
     pub highest: Token,
     /// The position of the sink's last record.
     pub end: Position,
@@ -58,14 +59,14 @@ pub struct ScopeReport {
     pub rows: u64,
     /// The seal time of the last record, by the writer's wall clock.
     pub sealed_at: WallTime,
-    /// The latest time up to which one of its sources is proven. Below cluster version 5, all input up to this time
-    /// has been processed.
+    /// The latest time up to which the trades of one of the scope's sources are known to be complete. Below cluster
+    /// version 5, it is the time up to which all input has been processed.
     pub watermark: WallTime,
     /// `watermark` plus the time by which the holder's next batch is overdue.
     pub input: WallTime,
-    /// The response to a seal: the sink rejects tokens below `token`.
+    /// Set once the sink has been sealed, meaning that it rejects tokens below the reserved token.
     pub sealed: Option<Sealed>,
-    /// The barrier at which the holder stopped.
+    /// The position of the holder's last record, once it has stopped writing for a switchover.
     pub barrier: Option<Position>,
     /// The sink's forks: records that a later epoch does not include.
     pub forks: Vec<Fork>,
@@ -91,7 +92,7 @@ impl ScopeReport {
     }
 }
 
-/// A sealed sink.
+/// The state of a sink that has been told to reject older tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Sealed {
@@ -175,18 +176,18 @@ pub struct RegionReport {
     pub control: BTreeMap<RegionName, Path>,
     /// The network paths from this region's workers to the other regions' workers.
     pub data: BTreeMap<RegionName, Path>,
-    /// How long ago data of a region last arrived at its workers.
+    /// For each other region, how long ago its data last arrived at this region's workers.
     pub arrived_ago: BTreeMap<RegionName, Millis>,
     /// The state of each venue's feed, from the worker that receives it best.
     pub feeds: BTreeMap<String, FeedState>,
-    /// The counts of its API responses over the last 60 s.
+    /// The counts of the region's API responses over the last 60 s.
     pub answers: Answers,
     pub disk: DiskState,
     /// The regions that each other node can reach, from its last probe response.
     pub hears: BTreeMap<RegionName, BTreeSet<RegionName>>,
-    /// The wall clocks of the other regions' nodes minus its own.
+    /// For each other region, its node's wall clock minus this node's wall clock.
     pub offsets: BTreeMap<RegionName, Offset>,
-    /// The longest suspension of the node in the last 60 s. Its observations from that time are unreliable.
+    /// The longest suspension of the node in the last 60 s. The node's observations from that time are unreliable.
     pub stood_still: Millis,
     /// The total time that the node was suspended in the last 60 s.
     pub held_up: Millis,

@@ -53,7 +53,8 @@ pub struct Begin {
     pub clock: Clock,
     /// The head of the audit chain at the time of the backup.
     pub audit: AuditHead,
-    /// The audit log's retention marks. The first mark is the start of the log.
+    /// The saved heads of the audit chain, at which the audit log may be truncated. The first is the start of the
+    /// retained log.
     pub marks: Vec<Mark>,
 }
 
@@ -95,7 +96,7 @@ pub struct Restored {
     pub progress: Progress,
 }
 
-/// The stage of a restore. The large variant is short-lived.
+/// The stage of a restore. The `Arriving` variant is much larger than the others, but exists only briefly.
 #[allow(clippy::large_enum_variant)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Progress {

@@ -134,11 +134,11 @@ pub enum State {
 pub enum Outcome {
     /// The change was applied.
     Applied,
-    /// An approver denied it.
+    /// An approver denied the rule change.
     Denied { by: OperatorId, why: String },
-    /// It was withdrawn.
+    /// The rule change was withdrawn.
     Cancelled { by: OperatorId },
-    /// It was not approved in time.
+    /// The rule change was not approved in time.
     Expired,
     /// The change no longer fits the cluster's state.
     Void { why: String },
@@ -178,7 +178,8 @@ pub struct RuleChange {
     pub reason: Option<String>,
     /// The time of the request.
     pub opened: Stamp,
-    /// The expiry, by whichever clock passes first; absent if the request does not expire.
+    /// The expiry in log time and in wall time, of which the first to pass applies; absent if the request does not
+    /// expire.
     pub expires: Option<(LogTime, WallTime)>,
     /// The number of distinct approvers needed.
     pub people_needed: u32,

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 /// How long after its scheduled time a switchover is still attempted.
 pub const ATTEMPT_WINDOW: Millis = Millis::mins(30);
-/// How far ahead a switchover may be scheduled. Needs further in the future cannot be foreseen.
+/// How far ahead a switchover may be scheduled.
 pub const SCHEDULE_AHEAD_MAX: Millis = Millis::mins(7 * 24 * 60);
 
 /// An approved, scheduled switchover.

@@ -147,7 +147,7 @@ pub enum Phase {
     Vacant,
     /// The lease holder writes.
     Active,
-    /// The holder was told to stop at a barrier.
+    /// The holder was told to stop writing and to append a final record, for a switchover.
     Draining,
     /// A token is reserved and sinks are being sealed. The new token cannot write yet.
     Sealing,
@@ -228,15 +228,15 @@ impl fmt::Display for PartitionWrites {
 pub struct ScopePolicy {
     /// The region to which the scope is initially assigned.
     pub primary: RegionName,
-    /// The regions that keep a sink of it, the primary among them.
+    /// The regions that keep a copy of the scope, including the primary.
     pub members: Vec<RegionName>,
     /// The actions that the controller may take without approval.
     pub mode: Mode,
     /// The number of distinct approvers that a promotion needs.
     pub people: u32,
-    /// The behaviour of its primary without a quorum.
+    /// The behaviour of the scope's primary when it cannot reach a quorum.
     pub partition_writes: PartitionWrites,
-    /// The region its data may not leave, if any.
+    /// The region that the scope's data may not leave, if any.
     pub residency: Option<RegionName>,
     /// The policy for approvers who do not respond, if any.
     pub on_silence: Option<OnSilence>,
@@ -272,7 +272,8 @@ pub struct Lease {
     pub holder: SessionKey,
     pub token: Token,
     pub granted_at: LogTime,
-    /// The time of the last renewal that extended the lease. Set only once a later renewal has not extended it.
+    /// The time of the last renewal that extended the lease. It is set only after a later renewal has declined to
+    /// extend the lease.
     pub withheld_from: Option<LogTime>,
     /// The reason why the lease is not being extended.
     pub withheld_why: Option<Withheld>,
@@ -283,7 +284,7 @@ pub struct Lease {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Withheld {
-    /// A token above its own is reserved.
+    /// A token above the lease's token is reserved.
     Reserved,
     /// The holder's work was overdue for three renewals.
     NoProgress,
@@ -299,9 +300,9 @@ pub struct Epoch {
     pub region: RegionName,
     /// The position after which the epoch's first record is written. Records of an earlier token beyond it are a fork.
     pub start: Position,
-    /// When it was granted.
+    /// The time at which the epoch's lease was granted.
     pub at: Stamp,
-    /// The promotion that moved it here; none for a first grant or a regrant.
+    /// The promotion that began this epoch; `None` for a first grant, or for a new grant inside the same region.
     pub promotion: Option<PromotionId>,
 }
 
@@ -314,7 +315,7 @@ pub struct Reservation {
     pub candidate: SessionKey,
     /// The candidate's region.
     pub region: RegionName,
-    /// `None` for a first grant or a regrant.
+    /// The promotion that reserved the token; `None` for a first grant, or for a new grant inside the same region.
     pub promotion: Option<PromotionId>,
     pub at: LogTime,
     /// The sinks that reject lower tokens, with the end position that each reported.
@@ -339,11 +340,11 @@ pub struct Pause {
     /// The user who made the request.
     pub owner: String,
     pub reason: String,
-    /// When it began.
+    /// The time at which the pause began.
     pub at: Stamp,
-    /// The end, in log time. It ends when both clocks have passed their limit.
+    /// The end of the pause in log time. The pause expires only once both `until_log` and `until_wall` have passed.
     pub until_log: LogTime,
-    /// The end, in wall-clock time.
+    /// The end of the pause in wall-clock time.
     pub until_wall: WallTime,
 }
 
@@ -382,7 +383,7 @@ pub struct Scope {
     /// The approved promotion that is moving the scope, if any.
     pub moving: Option<PromotionId>,
     pub pause: Option<Pause>,
-    /// The times of the latest regrants, oldest first.
+    /// The latest times at which the assigned region was granted the lease again without approval, oldest first.
     pub regrants: Vec<LogTime>,
     /// Set when the holder releases its lease, until the next grant. Before this time, the scope is kept for the
     /// holder's return and does not count as lost.
@@ -401,7 +402,7 @@ pub struct Scope {
 /// The maximum number of epochs in a scope's record. Older epochs remain in the audit log.
 pub const HISTORY_MAX: usize = 256;
 
-/// The last reported end of a holder's chain, against which the `behind` predicate is measured.
+/// The last reported end of a holder's chain of records. It is used to measure how much data another region lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownEnd {
     /// The holder's region.

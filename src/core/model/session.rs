@@ -31,7 +31,7 @@ pub fn split_worker_name(name: &str) -> (Option<&str>, &str) {
 pub struct SessionKey {
     /// The worker's id from its certificate.
     pub worker: Name,
-    /// Differs for every session; see [`SessionKey::boot_id`].
+    /// The boot id, which differs for every session; see [`SessionKey::boot_id`].
     pub boot: u64,
 }
 
@@ -129,7 +129,7 @@ impl Session {
 pub struct Stall {
     /// The number of consecutive renewals without progress.
     pub renewals: u32,
-    /// The time of the last renewal before them.
+    /// The time of the last renewal before the holder stopped making progress.
     pub since: LogTime,
 }
 

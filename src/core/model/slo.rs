@@ -129,7 +129,7 @@ impl Thresholds {
     }
 }
 
-/// Returns `part` of `all` in parts per million, rounded up so that no fault reads as zero.
+/// Returns `part` of `all` in parts per million. The result is rounded up, so that a nonzero `part` never gives zero.
 pub fn share(part: u64, all: u64) -> u64 {
     part.saturating_mul(100 * PERCENT).div_ceil(all.max(part).max(1))
 }

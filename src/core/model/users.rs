@@ -31,7 +31,7 @@ pub fn more_people(missing: u32) -> String {
     format!("{missing} more {}", if missing == 1 { "person" } else { "people" })
 }
 
-/// A role. Up to `admin`, each includes those before it.
+/// A user's role. From `reader` to `admin`, each role includes the permissions of the roles listed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -44,12 +44,12 @@ pub enum Role {
     Approver,
     /// Changes membership and rules, subject to approval.
     Admin,
-    /// Reads, and takes backups. `admin` includes it.
+    /// May read and take backups. The role `admin` includes this role.
     Backup,
 }
 
 impl Role {
-    /// Returns whether a user with this role may do what needs `other`.
+    /// Returns whether this role includes the permissions of the role `other`.
     pub fn includes(self, other: Self) -> bool {
         match (self, other) {
             (Self::Admin, _) => true,
@@ -128,7 +128,7 @@ impl Person {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeopleTable {
-    /// The version of the configuration that it was taken from.
+    /// The version of the configuration that this table was taken from.
     pub version: u64,
     pub people: BTreeMap<OperatorId, Person>,
 }

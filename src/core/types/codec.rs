@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian, NoLimit};
 
-/// The maximum number of bytes that decoding one value may claim.
+/// The maximum number of bytes that the decoder may allocate for one value.
 pub const VALUE_MAX: usize = 15 << 20;
 
 const CONFIG: Configuration<LittleEndian, Fixint, NoLimit> =

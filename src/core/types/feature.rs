@@ -25,7 +25,8 @@ pub const MASKED_SECRETS_SINCE: u32 = 3;
 pub const SYMBOL_CHECKS_SINCE: u32 = 3;
 /// First version that records the end of the log at which a holder released its lease.
 pub const RELEASE_POSITION_SINCE: u32 = 3;
-/// First version that records in its rule change that a scheduled switchover was cancelled or missed.
+/// First version that updates the outcome of a scheduled switchover's rule change when the switchover is cancelled or
+/// missed.
 pub const SCHEDULE_OUTCOMES_SINCE: u32 = 3;
 /// First version that limits the number of decided reviews that are kept.
 pub const REVIEW_LIMIT_SINCE: u32 = 3;
@@ -33,7 +34,7 @@ pub const REVIEW_LIMIT_SINCE: u32 = 3;
 pub const PROMOTION_IN_PLACE_SINCE: u32 = 4;
 /// First version that states a possible loss in trades or candles.
 pub const LOSS_UNITS_SINCE: u32 = 4;
-/// First version that exempts automatic moves of hot scopes from the limits.
+/// First version that exempts automatic moves of hot scopes from the controller's cooldown and daily budget.
 pub const UNLIMITED_HOT_MOVES_SINCE: u32 = 4;
 /// First version that reports overdue promotion steps and overdue batches.
 pub const OVERDUE_REPORTS_SINCE: u32 = 4;
@@ -51,7 +52,8 @@ pub const APPLICATIONS_SINCE: u32 = 4;
 pub const CHECKS_SINCE: u32 = 4;
 /// First version that replicates symbols, retires scopes and changes regions.
 pub const MARKET_SINCE: u32 = 4;
-/// First version that knows the checks of stored files and of the event log, and enhanced alerting.
+/// First version that supports the checks of stored files and of the event log, and that pages when a check keeps
+/// failing after a rejoin or a merge of forks.
 pub const STORAGE_CHECKS_SINCE: u32 = 5;
 /// First version that distinguishes outages and clean releases from crashes, requests approval when a limit stops the
 /// controller, and supports jobs and per-scope detection times.
@@ -64,5 +66,6 @@ pub const INCIDENTS_SINCE: u32 = 5;
 pub const HEALTH_ROLE_SINCE: u32 = 5;
 /// First version that has the role `backup`.
 pub const BACKUP_ROLE_SINCE: u32 = 5;
-/// First version that states in every warm and cold record the time up to which each source is proven.
+/// First version that states in every warm and cold record the time up to which each source's trades are known to be
+/// complete.
 pub const PROOFS_SINCE: u32 = 5;

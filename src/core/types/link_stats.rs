@@ -24,7 +24,7 @@ pub enum Reach {
     },
     /// The peer does not respond.
     Down {
-        /// For how long, by the prober's clock.
+        /// How long the peer has not responded, by the prober's clock.
         for_ms: Millis,
     },
 }
@@ -54,9 +54,9 @@ impl fmt::Display for Reach {
 pub struct Path {
     /// Whether the peer responds now, with its round-trip time or downtime.
     pub reach: Reach,
-    /// The shortest round trip of the last [`WINDOW`], in microseconds. Zero if no probe returned.
+    /// The shortest round trip of the last [`STATS_WINDOW`], in microseconds. Zero if no probe returned.
     pub usual_us: u64,
-    /// How often the peer went down or up within the last [`WINDOW`].
+    /// How often the peer went down or up within the last [`STATS_WINDOW`].
     pub changes: u32,
     /// The time since the peer's last probe arrived, which tests the opposite direction. Absent if none arrived.
     pub heard_ago: Option<Millis>,

@@ -25,7 +25,8 @@ impl ParseError {
     }
 }
 
-/// Lets `?` convert to `String`, the error type that `cryptorun-client` has released for `ScopeId`, `Tier` and `Token`.
+/// Lets `?` convert the error to a `String`, which the released API of `cryptorun-client` uses as the parse error of
+/// `ScopeId`, `Tier` and `Token`.
 impl From<ParseError> for String {
     fn from(error: ParseError) -> Self {
         error.to_string()

@@ -10,9 +10,9 @@ use std::fmt;
 pub enum Quality {
     /// Consecutive trade ids or the venue's own history prove that no trade is missing.
     Proven,
-    /// Received, and not proven yet.
+    /// The trades were received, but it is not yet known whether any are missing.
     Provisional,
-    /// Not recorded, withheld, or being repaired.
+    /// The trades were not recorded, are not served, or are being repaired.
     Unknown,
     /// Some trades of the span cannot be recovered from any region or venue.
     Lost,
@@ -41,7 +41,8 @@ pub enum UnprovenReason {
 }
 
 impl Quality {
-    /// Returns the quality of a span that is unproven for this reason. `None` means that the span is proven.
+    /// Returns the quality of a span of data, given the reason why it is not known to be complete. `None` means that no
+    /// trade is missing.
     pub fn of(reason: Option<UnprovenReason>) -> Self {
         match reason {
             None => Self::Proven,
@@ -71,7 +72,8 @@ impl Quality {
 }
 
 impl UnprovenReason {
-    /// Returns the `reason` text that readers receive, which is empty for a proven span.
+    /// Returns the `reason` text that readers receive. The text is empty for `None`, which means that no trade is
+    /// missing.
     pub fn reason(reason: Option<Self>) -> &'static str {
         match reason {
             None => "",
@@ -87,7 +89,7 @@ impl UnprovenReason {
         }
     }
 
-    /// Returns whether no value may be derived from a span that is unproven for this reason.
+    /// Returns whether this reason for doubting a span of data forbids deriving any value from the span.
     pub fn voids_values(self) -> bool {
         Quality::of(Some(self)) >= Quality::Unknown
     }

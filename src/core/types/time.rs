@@ -199,7 +199,7 @@ fn offset_ms(zone: &str) -> Option<i64> {
 pub struct Stamp {
     /// Elapsed time as the cluster counts it.
     pub log: LogTime,
-    /// The leader's wall clock, for the audit and for expiries.
+    /// The leader's wall-clock time, which is used for the audit log and for expiries.
     pub wall: WallTime,
 }
 
@@ -253,7 +253,7 @@ pub const SNAPSHOT_CHUNKS: u64 = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Timing {
-    /// The profile these numbers came from.
+    /// The named profile that these timings came from.
     pub profile: Profile,
     /// Raft heartbeat.
     pub heartbeat: Millis,

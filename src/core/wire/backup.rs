@@ -7,7 +7,8 @@ use crate::types::position::{Hash, Position};
 use crate::types::time::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/cluster/backup`: a consistent snapshot. Audit entries before `audit` are under `/v1/audit`.
+/// `GET /v1/cluster/backup`: a consistent snapshot. It includes only the newest audit entries; older ones are read from
+/// `/v1/audit`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Backup {
@@ -21,11 +22,11 @@ pub struct Backup {
     pub incarnation: u32,
     /// The index of the last log entry in the backup.
     pub index: u64,
-    /// The last entry known to be committed. It is below `index` only in a backup of a single node.
+    /// The index of the last entry known to be committed. It is below `index` only in a backup of a single node.
     pub committed: u64,
     /// The timestamp of the last log entry in the backup.
     pub taken: Stamp,
-    /// The backup's header in base64: cluster, clock, and the audit's head and marks.
+    /// The backup's header in base64: the cluster record, the clock, and the audit log's head and truncation points.
     pub begin: Vec<String>,
     /// The records in base64.
     pub records: Vec<String>,
@@ -44,7 +45,7 @@ pub struct RestoreRequest {
     pub backup: Hash,
     /// The number of nodes that must respond with empty disks.
     pub expect: u32,
-    /// The backup's header in base64: cluster, clock, and the audit's head and marks.
+    /// The backup's header in base64: the cluster record, the clock, and the audit log's head and truncation points.
     pub begin: Vec<String>,
     /// Nodes whose addresses differ from those in the backup.
     #[serde(default)]

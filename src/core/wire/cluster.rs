@@ -36,9 +36,9 @@ pub struct Member {
     pub region: RegionName,
     pub voter: bool,
     pub leader: bool,
-    /// Highest index known to be on its disk, as the leader sees it.
+    /// The highest log index that the leader knows to be on the member's disk.
     pub matched: Option<u64>,
-    /// The time since its last response to the leader.
+    /// The time since the member's last response to the leader.
     pub answered: Option<Millis>,
 }
 
@@ -73,7 +73,7 @@ pub struct AddMemberRequest {
     pub raft: String,
     /// The address of the node's admin API, `host:port`.
     pub api: String,
-    /// The member that it replaces in the same change.
+    /// The id of the member that the new node replaces in the same membership change.
     #[serde(default)]
     pub replaces: Option<u64>,
 }
@@ -113,15 +113,15 @@ impl Default for Versions {
 pub struct NodeStatus {
     pub node: u64,
     pub region: RegionName,
-    /// The version of its program.
+    /// The version of the program that the node runs.
     pub program: String,
-    /// The cluster versions that it supports.
+    /// The cluster versions that the node supports.
     pub versions: Versions,
-    /// The id of its disk, in hex.
+    /// The id of the node's disk, in hex.
     pub disk: Option<String>,
     /// The cluster id, once initialized.
     pub cluster: Option<ClusterId>,
-    /// Whether its disk holds no log.
+    /// Whether the node's disk holds no log.
     pub empty: bool,
     pub leads: bool,
     /// The node's current Raft term.
@@ -130,7 +130,7 @@ pub struct NodeStatus {
     pub applied: u64,
     /// The index of the last entry that the node knows to be committed.
     pub committed: u64,
-    /// Index of the last entry in its log, committed or not.
+    /// The index of the last entry in the node's log, committed or not.
     pub last: u64,
     /// The term of the last entry in the node's log.
     pub last_term: u64,
@@ -139,10 +139,10 @@ pub struct NodeStatus {
     /// The error, while the node's disk refuses writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_space: Option<String>,
-    /// The reason why it does not count as a voter, if it does not.
+    /// The reason why the node does not count as a voter, if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<NodeCondition>,
-    /// The drivers that it could not use as the leader, each with the cause.
+    /// The notification and traffic drivers that this node could not use if it were the leader, each with the cause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unusable_drivers: Vec<String>,
     /// The node's wall-clock time.
@@ -159,7 +159,8 @@ pub struct NodeSeen {
     pub standing: Option<NodeStatus>,
     /// The error, if the node was unreachable.
     pub cause: Option<String>,
-    /// Whether its state at `compared` equals that of the responding node; absent if unknown.
+    /// Whether this node's state at the log index `compared` equals the state of the responding node; absent if
+    /// unknown.
     pub agrees: Option<bool>,
     /// The index at which states were compared.
     pub compared: Option<u64>,

@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 pub struct Credentials {
     /// The SPIFFE id of the process.
     pub process: String,
-    /// Its wall clock, against which it checks validity.
+    /// The process's wall-clock time, against which it checks the validity of certificates.
     pub wall: WallTime,
     /// The certificate that the process presents.
     pub presents: CertificateSeen,
-    /// The CAs that it trusts.
+    /// The CAs that the process trusts.
     pub trusts: Vec<TrustedAuthority>,
     pub revocations: Vec<RevocationList>,
-    /// Why the current files were not loaded.
+    /// The reason why the current certificate files were not loaded, if they were not.
     pub not_taken: Option<String>,
     /// The peers seen since start, each with its latest certificate.
     pub peers: Vec<Presented>,
-    /// The expiry of its certificate, CAs and revocation lists. An older program sends none.
+    /// The expiry of the process's certificate, CAs and revocation lists. An older program sends none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expiries: Vec<Expiry>,
 }
@@ -34,7 +34,7 @@ pub struct Expiry {
     pub kind: String,
     /// The time from which warnings are given.
     pub renew_from: WallTime,
-    /// The time at which it expires.
+    /// The time at which the certificate, CA or revocation list expires.
     pub until: WallTime,
 }
 
@@ -74,7 +74,7 @@ pub struct CertificateSeen {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TrustedAuthority {
-    /// The first digits of its key's identifier.
+    /// The first digits of the identifier of the CA's key.
     pub authority: String,
     /// The CA's common name.
     pub name: String,
@@ -102,7 +102,7 @@ pub struct Presented {
     /// The peer's SPIFFE id.
     pub id: String,
     pub certificate: CertificateSeen,
-    /// The time of its last connection, by the receiver's clock.
+    /// The time of the peer's last connection, by the receiver's clock.
     pub at: WallTime,
 }
 

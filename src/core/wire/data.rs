@@ -33,7 +33,7 @@ pub struct SourceCoverage {
     /// The time since `confirmed_to`.
     #[serde(default)]
     pub staleness: Option<Millis>,
-    /// The worst quality of the trades that are due. Absent in responses of workers before 0.4.0.
+    /// The worst quality among the trades that should be stored by now. Absent in responses of workers before 0.4.0.
     #[serde(default)]
     pub quality: Option<Quality>,
 }
@@ -45,7 +45,7 @@ pub struct SourceCoverage {
 pub enum CoverageState {
     /// Every expected trade is stored.
     Complete,
-    /// Complete, and the venue confirms that there was no recent trade.
+    /// Every expected trade is stored, and the venue confirms that there was no recent trade.
     Quiet,
     /// Some trades are lost for good; all others are stored.
     Lost,
@@ -88,7 +88,8 @@ pub struct TradeConflict {
     pub kept: HotTrade,
     /// The conflicting version of the trade.
     pub other: HotTrade,
-    /// `venue`, `timestamp_wins` or `primary_region_wins`; `manual_review` where both remain.
+    /// The rule that chose between the two trades: `venue`, `timestamp_wins` or `primary_region_wins`. It is
+    /// `manual_review` if both trades are kept.
     pub decided_by: String,
 }
 
@@ -112,7 +113,7 @@ pub struct SloSample {
     pub objective: Objective,
     /// The worst value, in milliseconds or parts per million; absent where there is too little to measure.
     pub value: Option<u64>,
-    /// The symbol, scope or table with that value.
+    /// The symbol, scope or table that has the worst value.
     pub subject: String,
     /// How long the current breach has lasted.
     pub breached_for: Option<Millis>,

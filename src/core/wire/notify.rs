@@ -25,7 +25,7 @@ pub struct NoticeSent {
     /// The affected scope, such as `warm/global`, if there is one.
     pub scope: Option<String>,
     pub at: WallTime,
-    /// Whether it pages. A request that follows from an incident does not page again.
+    /// Whether the notice pages an operator. An approval request that results from an incident does not page again.
     pub urgent: bool,
     /// A one-sentence summary, which chat tools display.
     pub text: String,
@@ -34,7 +34,7 @@ pub struct NoticeSent {
     pub command: Option<String>,
     /// The time at which the notice expires.
     pub until: Option<WallTime>,
-    /// The alert that it opens, updates or resolves. All notices of one incident have the same.
+    /// The alert that the notice opens, updates or resolves. All notices of one incident share an alert.
     #[serde(default)]
     pub alert: String,
     /// Whether the notice resolves `alert`.
@@ -105,7 +105,7 @@ pub struct DriverStatus {
     pub way: String,
     /// The host or program, without credentials.
     pub to: String,
-    /// Its latest delivery, if still retained.
+    /// The result of the driver's latest delivery, if it is still retained.
     pub last: Option<Receipt>,
 }
 
@@ -140,11 +140,11 @@ pub struct DriverTried {
     pub driver: String,
     /// The delivery method, such as `webhook`, `alertmanager` or `command`.
     pub way: String,
-    /// How long it took.
+    /// How long the test delivery took.
     pub took: Millis,
     /// The cause of the failure, with the regions of the nodes that failed.
     pub failed: Option<String>,
-    /// The regions whose nodes delivered it.
+    /// The regions whose nodes delivered the test notice.
     #[serde(default)]
     pub delivered_by: Vec<crate::types::region::RegionName>,
 }

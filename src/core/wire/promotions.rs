@@ -73,11 +73,11 @@ pub struct PromotionStatus {
     pub promotion: Promotion,
     /// The number of approvals still needed.
     pub people_missing: u32,
-    /// The command that approves it.
+    /// The command line that approves the promotion.
     pub approve_with: Option<String>,
-    /// The current decision, while it is open.
+    /// The current evaluation of the promotion's conditions, while the promotion is open.
     pub decision: Option<Decision>,
-    /// The approved facts that have changed, while it waits.
+    /// The approved values, such as the plan or the maximum loss, that have changed while the promotion waits.
     pub differences: Vec<Difference>,
     /// The effect of the `on_silence` policy on a waiting promotion.
     pub silence: Option<Silence>,

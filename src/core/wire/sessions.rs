@@ -56,7 +56,7 @@ pub struct SessionOpened {
 pub struct RenewRequest {
     /// The cluster the session was opened with.
     pub cluster: ClusterId,
-    /// The last renewal's number plus one; a retry keeps it.
+    /// The last renewal's sequence number plus one. A retry repeats the same number.
     pub seq: u64,
     /// The worker's status.
     pub report: WorkerReport,
@@ -66,13 +66,13 @@ pub struct RenewRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RenewAnswer {
-    /// The log index that committed it.
+    /// The log index at which the renewal was committed.
     pub index: u64,
     /// The wall time on which the nodes agree, for measuring the worker's offset.
     pub wall: WallTime,
     /// Which leases were extended.
     pub renewed: Renewed,
-    /// The log index of `directives`. An older node sends none.
+    /// The log index at which `directives` were computed. An older node sends none.
     #[serde(default)]
     pub directed: Option<u64>,
     /// The desired states. Empty if unchanged since the index that the worker sent.
@@ -94,7 +94,7 @@ pub struct ReleaseRequest {
     pub token: Token,
     /// The position of the holder's last record.
     pub end: Position,
-    /// How long to keep the scope for this worker's return, in milliseconds.
+    /// How long the scope stays reserved for this worker in case it returns, in milliseconds.
     pub keep_for_ms: Option<u64>,
 }
 

@@ -77,15 +77,15 @@ pub struct SimulatedAsk {
     pub until: WallTime,
     pub kind: Kind,
     pub to: RegionName,
-    /// Whether it would have run without approval (mode `auto`).
+    /// Whether the promotion would have run without approval (mode `auto`).
     pub alone: bool,
     pub reason: String,
     pub loss: Loss,
-    /// The events that actually followed.
+    /// The events that actually followed the time at which the promotion would have been requested.
     pub then: Afterwards,
 }
 
-/// The events that actually followed.
+/// The events that actually followed the time at which a simulated promotion would have been requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -94,7 +94,7 @@ pub enum Afterwards {
     CameBack,
     /// A promotion moved the scope.
     Moved,
-    /// The window ended first.
+    /// The simulated time window ended before the holder recovered or the scope moved.
     Open,
 }
 
@@ -113,7 +113,7 @@ pub struct LateReports {
     pub reports: u64,
     /// The times of the first and last report, by the region's clock.
     pub span: (WallTime, WallTime),
-    /// Regions that it did not reach by its control path, and for how long at most.
+    /// The regions whose nodes this region's node could not reach, each with the longest outage.
     pub unreached: BTreeMap<RegionName, Millis>,
 }
 

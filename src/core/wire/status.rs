@@ -60,11 +60,11 @@ pub struct ScopeStatus {
     pub next: Vec<Candidate>,
     /// The promotion that is moving the scope, if any.
     pub moving: Option<PromotionId>,
-    /// Sinks that are not sealed yet.
+    /// The regions whose sinks have not yet confirmed that they reject older tokens.
     pub unsealed: Vec<RegionName>,
     /// The scope's forks: records that a later epoch does not include.
     pub forks: Vec<ForkStatus>,
-    /// The region its data may not leave.
+    /// The region that the scope's data may not leave.
     pub residency: Option<RegionName>,
     /// Whether the scope belongs to a scheduled job, so that it is vacant between runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -86,9 +86,9 @@ pub struct SinkStatus {
     pub level: Level,
     /// The age of the worker's last report.
     pub reported: Option<Millis>,
-    /// The number of writes that its sink rejected.
+    /// The number of writes that the sink rejected.
     pub fenced: u64,
-    /// Symbols of the scope for which no trades arrive there.
+    /// The scope's symbols for which no trades arrive in the sink's region.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncovered: Vec<String>,
     /// The latest result of each validation check of this copy.
@@ -105,7 +105,7 @@ pub struct Candidate {
     pub ready: bool,
     /// The reason why the region is not ready.
     pub why: Option<String>,
-    /// The age of the oldest evidence.
+    /// The age of the oldest observation on which `ready` is based.
     pub proof_age: Option<Millis>,
 }
 
@@ -127,7 +127,7 @@ pub struct RegionStatus {
     /// Alternative names of the region.
     pub aliases: Vec<String>,
     pub link: Link,
-    /// Health in permille, the least of its inputs.
+    /// The region's health in permille, which is the minimum of the values in `inputs`.
     pub health: u32,
     /// The named inputs of `health`, each in permille.
     pub inputs: BTreeMap<String, u32>,
@@ -179,7 +179,7 @@ pub struct LeaseState {
 pub struct LeaseEvent {
     /// The log index. `?watch_from=` resumes after it.
     pub index: u64,
-    /// All leases in `state`, one in `change`, none in `progress`.
+    /// The leases: all of them in a `state` event, the changed one in a `change` event, and none in a `progress` event.
     pub leases: Vec<LeaseState>,
     /// Every lease that is live when the event is sent. A lease that is not listed may have expired.
     #[serde(default)]
@@ -203,7 +203,7 @@ pub struct ValidLease {
     pub valid_for_ms: u64,
 }
 
-/// `GET /partition` and the partition half of `/health`.
+/// The response of `GET /partition`, also included in `/health`: whether the region is cut off from a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PartitionState {

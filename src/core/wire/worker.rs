@@ -19,7 +19,7 @@ pub struct Journal {
     pub scope: ScopeId,
     /// The sink's region.
     pub region: RegionName,
-    /// Ranges, in the order they began.
+    /// The ranges of consecutive writes with the same result, in the order in which they began.
     pub ranges: Vec<JournalRange>,
     /// The sink's forks: records that a later epoch does not include.
     pub forks: Vec<Fork>,
@@ -81,9 +81,9 @@ pub struct CandleRow {
     pub trades: u64,
     /// `open`, `closed` or `revised`.
     pub state: String,
-    /// How often it was revised.
+    /// How often the candle was revised.
     pub revision: u32,
-    /// Whether its quality is `proven`.
+    /// Whether the candle is known to contain every trade, that is, whether `quality` is `proven`.
     #[serde(default)]
     pub complete: bool,
     /// Whether the candle is proven to contain every trade. Absent in responses of workers before 0.4.0.
@@ -174,7 +174,7 @@ pub struct Candles {
     /// Every trade before this time is in the candles, or is known to be lost.
     #[serde(default)]
     pub proven_to: Option<WallTime>,
-    /// Every source's connection had reached this time.
+    /// The time up to which the connection to every venue had delivered data.
     pub watermark: WallTime,
     pub rows: Vec<CandleRow>,
     /// The open times of rows that are left out because they are damaged or quarantined.
@@ -195,7 +195,7 @@ pub struct HotStream {
     /// Every trade before this time has arrived, or is known to be lost.
     #[serde(default)]
     pub proven_to: Option<WallTime>,
-    /// The venue's connection has reached this time.
+    /// The time up to which the venue's connection has delivered data.
     pub watermark: WallTime,
     /// The age of the watermark.
     pub staleness: Millis,
@@ -253,7 +253,7 @@ pub struct HotQuote {
     /// The reason why the prices are stale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// The time within the last five minutes without a verified book.
+    /// How long the source had no verified order book within the last five minutes.
     #[serde(default)]
     pub doubted: Millis,
     /// The delay from the venue to the region; absent without a feed.
@@ -274,7 +274,7 @@ pub struct BestPrices {
     pub ask_quantity: String,
     /// When the book last changed, by the venue's time.
     pub at: Option<WallTime>,
-    /// `feed`, or the region whose book it is.
+    /// The origin of the order book: `feed` for this region's own venue connection, or the name of another region.
     pub via: String,
 }
 
@@ -313,9 +313,9 @@ pub struct HotTraffic {
 pub struct HotReconciliation {
     /// The region of the responding worker.
     pub region: RegionName,
-    /// The start; absent before the first run.
+    /// The start of the run; absent before the first run.
     pub began: Option<WallTime>,
-    /// The end; absent while it runs.
+    /// The end of the run; absent while the run is active.
     pub ended: Option<WallTime>,
     /// The comparisons, in order.
     pub with: Vec<HotComparison>,
@@ -367,7 +367,8 @@ pub struct ColdTable {
     /// Files of earlier versions that were deleted after compaction.
     #[serde(default)]
     pub cleaned: u64,
-    /// For a partial result: the day to continue from, with `table` and `from`.
+    /// If the result is partial, the day at which to continue. The next request passes it as `from`, together with
+    /// `table`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
     /// Files fetched from other regions in the last backfill.
@@ -385,7 +386,7 @@ pub struct ColdTable {
     pub damaged: u64,
     /// The names of the first affected files.
     pub named: Vec<String>,
-    /// The first version that does not follow from the one before it.
+    /// The first table version that does not continue the previous version, if the table's history is broken.
     pub breaks_at: Option<u64>,
 }
 
@@ -399,7 +400,8 @@ pub struct ImportedRows {
     pub new: u64,
     /// Rows that were already in the table.
     pub known: u64,
-    /// Rows skipped because the table has trades from that time with another kind of id.
+    /// The number of rows that were skipped because the table already has trades from that time that use a different
+    /// kind of trade id.
     pub overlapping: u64,
     /// The time of the first overlapping row.
     pub overlapping_from: Option<WallTime>,

@@ -8,7 +8,7 @@ use crate::model::node_condition::NodeCondition;
 use crate::model::scope::{Mode, Scope, ScopeId, Tier};
 use crate::types::time::Millis;
 
-/// Returns the advice for a diagnosis, or `None` if the advice depends on the state of the scope.
+/// Returns the advice to operators for a class of diagnosis, or `None` if the advice depends on the state of the scope.
 pub fn remedy(class: &Class) -> Option<String> {
     Some(match class {
         Class::HolderLost { .. } | Class::Drained { .. } => return None,

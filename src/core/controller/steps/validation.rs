@@ -18,7 +18,8 @@ const SWITCHOVER_WAIT: Millis = Millis::secs(8);
 const REPLICA_WAIT: Millis = Millis::secs(20);
 
 impl StepRun<'_> {
-    /// Returns the target's results for the step's note, or `None` while they are still awaited.
+    /// Returns a summary of the target region's data checks for the step's history note, or `None` while the step must
+    /// keep waiting for them.
     pub(super) fn target_validation(&self) -> Option<String> {
         let report = self.sink(&self.promotion.to).map(|(_, report)| report);
         let Some(report) = report.filter(|report| report.validated().is_some()) else {
@@ -100,7 +101,7 @@ impl StepRun<'_> {
         Some(if has_failed { self.failed(note) } else { self.done(note) })
     }
 
-    /// Returns whether a report has the results of the round that this step asks for.
+    /// Returns whether a worker's report contains the results of the round of data checks that this step requested.
     fn has_validated(&self, report: &ScopeReport) -> bool {
         let requested = checks::round(self.promotion.id, self.record.step);
         let finished = report.validated().map(|validated| validated.round);

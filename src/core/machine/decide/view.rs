@@ -43,7 +43,7 @@ pub(super) struct View<'a> {
 struct LimitUsage {
     promotions_in_last_day: u32,
     cooldown_left: Millis,
-    /// The remaining cooldown that is due to a denial or a cancellation.
+    /// The time left of the cooldown that began when a user denied or cancelled one of the controller's requests.
     refusal_cooldown_left: Millis,
 }
 
@@ -148,7 +148,8 @@ impl<'a> View<'a> {
             };
         }
         if self.in_place {
-            // The detection time keeps a scope from leaving a region too early, and this scope does not leave.
+            // The failure detection time only keeps a scope from leaving its region too early. This scope stays in its
+            // region, so it need not wait.
             let is_vacant = self.machine.live_lease(&self.scope.id).is_none();
             return Predicate {
                 value: if is_vacant { "none" } else { "holds a lease" }.to_owned(),
@@ -179,7 +180,8 @@ impl<'a> View<'a> {
         };
         let wait = match cause {
             Some(found) => (detection.0 + 1).saturating_sub(found.lasting.0),
-            // If the holder's node stays up, detection starts at the entry that finds the lease expired.
+            // If the holder's node stays up, the failure detection time starts only when a log entry finds that the
+            // lease has expired.
             None => detection.0 + 1 + self.lease_left().unwrap_or_default().0 + TICK_INTERVAL.0,
         };
         let needed_change = match self.holder_unhealthy {
@@ -198,8 +200,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Checks that the regions that observed the loss are reliable. This only keeps the controller from opening a
-    /// request: a user just sees the result, and an open request survives a witness's temporary fault.
+    /// Checks that the regions that observed the holder's loss are themselves reliable. A failed check only keeps the
+    /// controller from opening a new request: it blocks neither a user's request nor a request that is already open.
     pub(super) fn witnesses(&self) -> Option<Predicate> {
         let found = self.holder_lost.as_ref()?;
         let doubt = found.doubt.clone();
@@ -250,7 +252,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Checks that a job is not running. In the switchover of a job, this replaces the predicates about processes.
+    /// Checks that a job is not running. In the switchover of a job, this check replaces the checks of the holder and
+    /// the target process.
     pub(super) fn between_runs(&self) -> Predicate {
         Predicate {
             value: if self.scope.is_idle() { "none" } else { "the job is running" }.to_owned(),
@@ -307,7 +310,8 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Checks that enough sinks are reachable for a seal. A failover does not count the old holder's region.
+    /// Checks that enough sinks are reachable to fence off the old holder. A failover does not count the old holder's
+    /// region.
     pub(super) fn sinks(&self) -> Predicate {
         let counts = |region: &&RegionName| !self.is_failed_region(region);
         let members = || self.scope.policy.members.iter().filter(counts);
@@ -330,12 +334,14 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns whether a failover or an emergency leaves this region. It may not respond, so no step waits for it.
+    /// Returns whether the request is a failover or an emergency promotion away from `region`. That region may not
+    /// respond, so no step waits for it.
     fn is_failed_region(&self, region: &RegionName) -> bool {
         self.request.kind != Kind::Switchover && *region == self.scope.assigned && !self.in_place
     }
 
-    /// Returns a predicate about data that does not apply to an application scope.
+    /// Returns an always-passing placeholder for a condition about data, because the cluster tracks no data for an
+    /// application scope.
     fn untracked(&self, name: PredicateName) -> Predicate {
         Predicate {
             value: NOT_TRACKED.to_owned(),
@@ -461,7 +467,8 @@ impl<'a> View<'a> {
         .inconclusive_without_target(self)
     }
 
-    /// Returns the summary and the blocking checks as older nodes hash them into the audit chain.
+    /// Returns the summary of the target's data checks and the list of blocking checks, in the wording that older nodes
+    /// hash into the audit chain.
     fn legacy_checks(&self) -> (String, Vec<String>) {
         let checks = self.target.map(|(_, report)| &report.checks);
         let by_symbol = self.machine.has_cluster_version(SYMBOL_CHECKS_SINCE);
@@ -589,15 +596,16 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns whether the cooldown and the budget do not apply. Moving a hot scope risks no data, and `feed_stand_in`
-    /// has its own backoff.
+    /// Returns whether the controller's cooldown and daily budget do not apply to this move. Moving a hot scope risks
+    /// no data, and the module `feed_stand_in` has its own backoff.
     fn is_exempt_from_limits(&self) -> bool {
         self.scope.id.tier == Tier::Hot
             && self.scope.mode == Mode::Auto
             && self.machine.has_cluster_version(UNLIMITED_HOT_MOVES_SINCE)
     }
 
-    /// Returns whether the limits make the controller ask for approval, instead of stopping it.
+    /// Returns whether the controller asks for approval, instead of doing nothing, once it is in its cooldown or has
+    /// used its daily budget.
     fn needs_approval_when_limited(&self) -> bool {
         self.machine.has_cluster_version(LIVENESS_SINCE)
             && !self.is_user_request()
@@ -605,7 +613,8 @@ impl<'a> View<'a> {
             && self.request.kind != Kind::Switchover
     }
 
-    /// Returns whether a failover in mode `auto` needs approval because of the limits.
+    /// Returns whether a failover in mode `auto` needs approval because the controller is in its cooldown or has used
+    /// its daily budget.
     fn is_limited(&self) -> bool {
         self.scope.mode == Mode::Auto
             && self.needs_approval_when_limited()
@@ -685,7 +694,8 @@ impl Predicate {
     }
 }
 
-/// Returns `changes` as the only alternative if `wanted` is set, and otherwise no alternative.
+/// Returns a list with `changes` as the only way to satisfy a predicate if `wanted` is set, and otherwise an empty
+/// list.
 fn changes_if<const N: usize>(wanted: bool, changes: [Change; N]) -> ChangeAlternatives {
     if wanted { vec![changes.into()] } else { Vec::new() }
 }

@@ -15,7 +15,8 @@ use crate::types::time::{LogTime, Millis};
 pub const CLOCK_TARGET_MS: u64 = 100;
 /// Offset above which an operator should check the clock.
 pub const CLOCK_WARN_MS: u64 = 500;
-/// Offset above which a region cannot be a promotion target, and no longer counts as a reliable witness.
+/// The clock offset above which a region cannot be a promotion target, and its observations of other regions no longer
+/// count as reliable.
 pub const CLOCK_CRITICAL_MS: u64 = 1000;
 
 /// Offset above which a region is quarantined: its timestamps are not used to compute ages.
@@ -60,8 +61,8 @@ pub fn worst_offset(machine: &Machine, region: &RegionName) -> Option<(Offset, S
     let node_ms = node.map_or(0, |offset| offset.ms);
     let workers = machine.live_workers().filter(|session| session.region == *region);
     let workers = workers.map(|session| {
-        // A worker measures against the node that it renews with. That is usually its own region's node, whose clock
-        // may be wrong too.
+        // A worker measures its clock offset against the node that it renews with. That is usually its own region's
+        // node, whose clock may be wrong too.
         let reported_ms = session.report.clock_offset_ms;
         let ms = [reported_ms, reported_ms.saturating_add(node_ms)]
             .into_iter()

@@ -72,7 +72,8 @@ fn holder<'a>(machine: &'a Machine, scope: &ScopeId) -> Option<&'a Session> {
     machine.live_session(&machine.live_lease(scope)?.holder)
 }
 
-/// Returns whether every replica lacks trades although it has the holder's records. Only the holder can write them.
+/// Returns whether every replica lacks trades although it has all of the holder's records. In that case the holder
+/// never wrote those trades.
 fn is_gap_caused_by_holder(machine: &Machine, scope: &ScopeId, holder: &Session) -> bool {
     let written = holder.report.scopes.get(scope).map_or(0, |report| report.end.seq);
     let replicas = machine.live_workers().filter(|session| session.region != holder.region);
@@ -86,7 +87,8 @@ fn is_gap_caused_by_holder(machine: &Machine, scope: &ScopeId, holder: &Session)
         })
 }
 
-/// Returns whether a region's copies have been validated since its partition and match another region's.
+/// Returns whether a region's copies have been checked again since the region was cut off, and none differs from
+/// another region's copy.
 pub fn is_verified(machine: &Machine, region: &RegionName) -> bool {
     let sessions = machine.live_workers().filter(|session| session.region == *region);
     sessions.flat_map(|session| session.report.scopes.values()).all(|report| {

@@ -28,7 +28,7 @@ const MAX_SINGLE_SUSPENSION: Millis = Millis::secs(1);
 const MAX_TOTAL_SUSPENSION: Millis = Millis::secs(6);
 /// How long a fault must last to be confirmed.
 const CONFIRMED_AFTER: Millis = Millis::secs(10);
-/// How long a venue must be silent for its failure to be confirmed (the playbook's feed detection time).
+/// How long a venue must send no data before its failure is confirmed.
 const VENUE_CONFIRMED_AFTER: Millis = Millis::secs(30);
 
 /// Returns a region's current faults, from its own last report and those of the other regions.
@@ -94,7 +94,8 @@ fn slow_response_evidence(machine: &Machine, region: &RegionName) -> Option<Vec<
 pub(super) fn region_faults(machine: &Machine) -> Vec<Diagnosis> {
     let mut found = Vec::new();
     for record in fresh_regions(machine) {
-        // A worker reports its disk together with the checks that it fails, before its node repeats it.
+        // Always check the disk: a worker reports a disk fault together with its failed data checks, earlier than the
+        // region's node does.
         let mut troubles = record.troubles.clone();
         troubles.entry(RegionFault::Disk).or_insert(machine.now().log);
         for (fault, since) in &troubles {
@@ -170,7 +171,7 @@ fn classify_fault(
             }
             (Class::Overloaded { region }, Severity::Ticket, evidence)
         }
-        RegionFault::Venue(_) => return None, // Needs the reports of several regions; see `venue_faults`.
+        RegionFault::Venue(_) => return None, // This needs the reports of several regions; see `venue_faults`.
     })
 }
 
@@ -262,7 +263,7 @@ fn diagnose_stall(machine: &Machine, session: &Session, scope: &ScopeId) -> Opti
     let waiting = if machine.has_cluster_version(OVERDUE_REPORTS_SINCE) {
         "a batch is overdue".to_owned()
     } else {
-        // Older programs hash this text into the audit chain.
+        // Keep this wording before the upgrade, because older releases hash it into the audit chain.
         let reported = session.report.scopes.get(scope);
         let span = reported.map(|r| r.input.since(r.watermark)).unwrap_or_default();
         format!("{span} of input wait")

@@ -9,14 +9,16 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::borrow::Cow;
 
-/// A link whose state changed more often than this within [`WINDOW`] is flapping.
+/// A link whose state changed more often than this within [`STATS_WINDOW`] is flapping.
 const FLAP_THRESHOLD: u32 = 3;
 const CONFIRMED_AFTER: Millis = Millis::secs(3);
-/// When a node or a worker dies, its peers report that at different moments, and the first report looks like a bad
-/// link. A failure that only one end sees therefore counts once the other end has reported this long after its start.
+/// How long after the start of a link failure that only one end sees the other end must still be reporting, for the
+/// failure to count. When a node or a worker dies, its peers report that at different moments, and the first report
+/// would otherwise look like a bad link.
 const ONE_SIDED_FAILURE_GRACE: Millis = Millis::secs(5);
-/// How much shorter the age of a region's last report can be than the outage of its probes. That report may commit
-/// after the first lost probe, and if the region's node was the leader, log time may omit the election.
+/// The margin by which a region's last status report may be younger than the outage that probes of the region show.
+/// That report may commit after the first lost probe, and if the region's node was the leader, log time may omit the
+/// election.
 const REPORT_AGE_TOLERANCE: Millis = Millis::secs(6);
 
 /// Returns for how long no other region has reached a region's node, if its reports have stopped as well.
@@ -133,7 +135,8 @@ fn diagnose_reporting_link(
     Some(link_diagnosis(class, lasting, evidence))
 }
 
-/// Returns whether a region has reported well after the start of a failure that a witness has seen for `lasting`.
+/// Returns whether `region` was still reporting well after the start of a failure that the region `witness` has
+/// observed for the duration `lasting`.
 fn has_outlived(region: &RegionRecord, witness: &RegionRecord, lasting: Millis) -> bool {
     let times = region.reported_at.zip(witness.reported_at);
     times.is_some_and(|(reported, witnessed)| {

@@ -9,9 +9,11 @@ use crate::types::feature::LIVENESS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
-/// A witness that was suspended for longer than this is unreliable, because it missed events.
+/// A region whose node was suspended for longer than this has missed events, so its observations of other regions are
+/// unreliable.
 const MAX_WITNESS_SUSPENSION: Millis = Millis::secs(2);
-/// The longest that a due job waits for its own region to start it. Its processes wait only for a short time.
+/// The longest time that a due job waits for its own region to start it. The limit is short because the job's processes
+/// do not wait long for the lease.
 const JOB_DETECTION_MAX: Millis = Millis::secs(10);
 
 /// Returns the time since any worker of the region last renewed, through any node.
@@ -37,7 +39,8 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
     let doubt = witnesses.iter().find_map(|witness| witness_doubt(machine, witness));
     for witness in witnesses {
         let seen = &witness.report;
-        // A report describes the moment when it was written, so add its age to the outage that it saw.
+        // A report describes the moment when it was written, so add the report's age to the duration of the outage that
+        // it states.
         let since = region_report_age(machine, witness).unwrap_or_default();
         let control = seen.control.get(region)?.down_for();
         let data = seen.data.get(region).map_or(Millis(u64::MAX), |reach| reach.down_for());
@@ -67,8 +70,8 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
     })
 }
 
-/// Returns why a witness is unreliable: its clock offset is critical, or it was suspended and missed events. Users may
-/// still act on its reports, but the controller does not.
+/// Returns why a region's observations are unreliable: its clock offset is critical, or its node was suspended and
+/// missed events. Users may still act on its reports, but the controller does not.
 fn witness_doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
     let name = &witness.name;
     let off =
@@ -81,9 +84,9 @@ fn witness_doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
         .then(|| format!("{name} stood still for {suspended} within the last minute"))
 }
 
-/// Diagnoses a scope whose region or holder is lost. If both are, returns the loss that has lasted longer, or the only
-/// confirmed one: the log records how long a scope has been vacant, whereas a restarted witness must observe the region
-/// for the whole detection time again.
+/// Diagnoses a scope whose region or holder is lost. If both are lost, returns the diagnosis that has lasted longer, or
+/// the only confirmed one. The two can differ because the log records how long a scope has had no holder, whereas a
+/// restarted node must observe the lost region for the whole detection time again.
 pub fn region_or_holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let region = region_lost(machine, &scope.assigned)
         .map(|it| Diagnosis { confirmed: it.lasting > machine.detection(&scope.id), ..it });
@@ -97,8 +100,9 @@ pub fn region_or_holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnos
     }
 }
 
-/// Diagnoses a scope whose lease has ended without a regrant. Such a scope needs a failover even if its region does not
-/// count as lost, because the node reports, another region reaches it, or there are too few witnesses.
+/// Diagnoses a scope whose lease has ended and was not granted again. Such a scope needs a failover even if its region
+/// does not count as lost, which happens if the region's node reports, another region reaches it, or too few regions
+/// observe it.
 pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let now = machine.now().log;
     let is_vacated = scope.phase == Phase::Vacant && !scope.history.is_empty();

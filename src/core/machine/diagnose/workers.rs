@@ -11,7 +11,7 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// Longer than a worker's restart takes.
+/// How long a worker must be down before the diagnosis is confirmed. A restart takes less time.
 const CONFIRMED_AFTER: Millis = Millis::secs(10);
 
 /// Returns the regions whose node reports, but where no worker renews or is reachable from other regions.

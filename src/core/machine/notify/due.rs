@@ -1,4 +1,4 @@
-//! Derives the current notices, the drivers that each one goes to, and the calls that are not delivered yet.
+//! Derives the current notifications, the drivers that each one goes to, and the deliveries that are still due.
 
 use super::incidents::{as_follow_up, current_page, incident_notice};
 use crate::machine::{Machine, shares_page, traffic};
@@ -56,7 +56,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     for (name, region) in machine.regions() {
         let Link::Isolated { since } = region.link else { continue };
         if machine.silencing_drain(name).is_some() {
-            continue; // The user who drained the region expects this.
+            continue; // The user who drained the region expects it to be cut off.
         }
         let key = |event| NoticeKey { subject: name.0.clone(), event, at: since };
         let at = now.earlier(now.log.since(since));
@@ -146,7 +146,7 @@ fn break_glass_notice(glass: &BrokenGlass) -> Notice {
     let key = NoticeKey::new(id, Event::Alone, glass.at.log);
     let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
     let command = Some(format!("cryptorun replication review {id}"));
-    // A separate alert, so that the end of the promotion does not resolve it.
+    // Use a separate alert, so that the end of the promotion does not resolve the break-glass alert.
     let alert = Name::new(format!("{id}/alone"));
     Notice { command, alert, ..Notice::new(key, glass.at, text).urgent(Audience::AllLevels) }
 }
@@ -232,19 +232,19 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     found.into_iter().map(|notice| as_follow_up(machine, p, notice)).collect()
 }
 
-/// Returns the calls that are due and not delivered yet, in the order of their events.
+/// Returns the deliveries of notices to drivers that are still due, in the order of their events.
 pub fn calls(machine: &Machine) -> Vec<PendingDelivery> {
     calls_for_promotions(machine, machine.promotions_to_notify())
 }
 
-/// Returns the same calls as [`calls`], but considers only the given promotions.
+/// Returns the same due deliveries as [`due_deliveries`], but considers only the given promotions.
 pub(crate) fn calls_for_promotions(
     machine: &Machine,
     promotions: Vec<&Promotion>,
 ) -> Vec<PendingDelivery> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let notify = &cluster.config.notify;
-    // Cluster version 1 cannot record that a call was delivered.
+    // Cluster version 1 cannot record that a notice was delivered.
     if cluster.version < RECEIPTS_SINCE {
         return Vec::new();
     }
@@ -267,7 +267,8 @@ pub(crate) fn calls_for_promotions(
     due
 }
 
-/// Returns whether all calls about an ended promotion were delivered. No more calls are due unless the drivers change.
+/// Returns whether all notices about an ended promotion were delivered to their drivers. No more deliveries are due
+/// unless the configured drivers change.
 pub(crate) fn is_delivered(machine: &Machine, promotion: &Promotion) -> bool {
     let Some(cluster) = machine.cluster() else { return false };
     promotion_notices(machine, promotion).iter().all(|notice| {

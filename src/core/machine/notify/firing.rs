@@ -8,7 +8,8 @@ use super::due::{all_notices, escalated_drivers, is_call_delivered};
 use crate::machine::Machine;
 use crate::model::notify::{Event, NOTICE_AGE_MAX, Notice, PendingDelivery};
 
-/// Returns a call for each alert that is still firing, however old, and each driver that it went or should go to.
+/// Returns a delivery for each alert that is still firing, however old, and each driver that has received or should
+/// receive the alert.
 pub fn firing(machine: &Machine) -> Vec<PendingDelivery> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let notify = &cluster.config.notify;
@@ -22,7 +23,7 @@ pub fn firing(machine: &Machine) -> Vec<PendingDelivery> {
         | Event::Overdue
         | Event::Incident
         | Event::Alone => true,
-        // No event resolves a failed request, so its alert fires for a fixed time.
+        // No event resolves the alert about a failed promotion, so that alert fires for a fixed time.
         Event::Ended => notice.urgent && now.since(notice.at.log) < NOTICE_AGE_MAX,
         Event::Approved | Event::Resolved | Event::Test | Event::Leads | Event::Moving => false,
     };
@@ -35,7 +36,8 @@ pub fn firing(machine: &Machine) -> Vec<PendingDelivery> {
         for driver in notify.drivers.keys() {
             let call =
                 PendingDelivery { notice: notice.clone(), driver: driver.clone(), failed: None };
-            // A driver that was called because the earlier levels failed keeps the alert when those levels recover.
+            // A driver that was notified because delivery to the earlier escalation levels failed keeps getting the
+            // alert after those levels recover.
             if escalated.contains(driver) || is_call_delivered(machine, &call.key()) {
                 found.push(call);
             }

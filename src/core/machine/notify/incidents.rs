@@ -28,7 +28,8 @@ pub fn resolve(record: &IncidentRecord, ended: Stamp) -> Notice {
     Notice { resolves: true, audience, ..Notice::new(key, ended, text) }
 }
 
-/// Returns the current notice of a recorded incident. A lost region and an overdue step have their own page.
+/// Returns the current notice of a recorded incident. Returns `None` for an ongoing lost region or overdue promotion
+/// step, because those are announced by separate notices.
 pub(super) fn incident_notice(machine: &Machine, record: &IncidentRecord) -> Option<Notice> {
     match record.ended {
         Some(ended) => Some(resolve(record, ended)),
@@ -50,7 +51,8 @@ pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice
 
 /// Makes a notice about a failover part of the incident that caused it, so that it does not page again.
 pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Notice) -> Notice {
-    // A void failover resolves its alert: its cause has gone, or the controller opens a new request.
+    // When a failover request becomes void, its alert is resolved: either the fault has gone, or the controller opens a
+    // new request.
     let is_void = notice.key.event == Event::Ended
         && matches!(promotion.state, State::Ended(Outcome::Void { .. }))
         && is_automatic_failover(promotion)
@@ -65,7 +67,8 @@ pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Not
     if record.ended.is_some() || !notice.urgent {
         return notice;
     }
-    // A request that was opened after the page must notify again. It updates the same alert.
+    // A failover that was requested well after the incident's urgent notification must page again. It updates the
+    // incident's alert.
     let is_in_page = notice.key.event == Event::Asked
         && promotion.opened.log.since(record.opened.log) < SHARED_PAGE_WITHIN;
     Notice { alert: record.opening.subject.clone(), urgent: !is_in_page, ..notice }

@@ -53,7 +53,7 @@ fn due(world: &World) -> Vec<(Event, String)> {
     calls.map(|call| (call.notice.key.event, call.driver.to_string())).collect()
 }
 
-/// Records a result for every call that is due.
+/// Records a result for every notification delivery that is due.
 fn respond_to_calls(world: &mut World, failed: Option<&str>) {
     for call in calls(&world.machine) {
         world.record_delivery(call.key(), failed);
@@ -261,8 +261,8 @@ fn controller_records_receipts_and_users_record_test_calls() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whichever calls fail, each call is delivered once and is not due afterwards. Once a request has waited through
-    /// the whole ladder, every driver on it is due or was notified.
+    /// Whichever deliveries fail, each notice reaches each driver once and is not due afterwards. Once a request has
+    /// waited through all escalation levels, every driver on those levels was notified or has a delivery due.
     #[test]
     fn every_escalation_level_is_notified_once(taken in prop::collection::vec(any::<bool>(), 60)) {
         let mut world = world_with_failover_request(None);

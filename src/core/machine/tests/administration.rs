@@ -192,7 +192,8 @@ fn restore_raises_the_incarnation_above_any_that_sinks_saw() {
     let mut world = World::running(Mode::Approve);
     let saved = take_backup(&world);
     for _ in 0..2 {
-        // Restore the same backup twice with the same incarnation. Only the sinks' reports reveal the first restore.
+        // Restore the same backup twice with the same incarnation. Only the tokens that the sinks report show that the
+        // first restore took place.
         restore(&mut world, &saved).unwrap();
         world.advance(Millis::secs(5));
         world.propose_as("ben", approval(R1)).unwrap();

@@ -107,7 +107,7 @@ fn apply_change(world: &mut World, request: &mut MoveRequest, change: &Change) {
     match change {
         Change::AskFor { kind } => request.kind = *kind,
         Change::PersonAsks => request.by = Requester::Person("ben".into()),
-        Change::MorePeople { .. } => {} // Checked against the decision instead.
+        Change::MorePeople { .. } => {} // The caller compares this count with the decision instead.
         Change::Silence { region, span } => {
             let renews = world.workers[region].up;
             if renews && !world.lost.contains_key(region) {

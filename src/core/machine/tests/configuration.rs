@@ -30,7 +30,7 @@ fn approver() -> Person {
     Person { grants: vec![Grant { role: Role::Approver, tier: None, region: None }] }
 }
 
-/// Returns the names of the changed facts that made a promotion void.
+/// Returns the names of the fields whose change made a promotion void.
 fn void_fields(world: &World, id: PromotionId) -> Vec<String> {
     match &world.machine.promotions()[&id].state {
         State::Ended(End::Void { differences }) => {

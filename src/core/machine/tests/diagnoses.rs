@@ -153,7 +153,8 @@ fn third_clock_identifies_the_wrong_one() {
     let west = off(&world, WEST).unwrap();
     assert_eq!((west.ms, west.lower_bound_ms()), (1500, 1465));
     assert_eq!([off(&world, EAST), off(&world, EU)], [Some(Offset::default()); 2]);
-    // Once the clock is known to be wrong, one witness confirms it, and that witness's own clock is not blamed.
+    // Once the clock is known to be wrong, one other region is enough to confirm it, and that region's own clock is not
+    // blamed.
     world.lost.insert(EU.into(), world.now);
     world.advance(Millis::secs(20));
     assert_eq!(off(&world, WEST).map(|o| o.ms), Some(1500));
@@ -236,14 +237,15 @@ fn unreliable_witness_blocks_the_controller_but_not_users() {
     let shown = person.predicates.iter().find(|p| p.name == PredicateName::Witnesses).unwrap();
     assert_eq!((shown.verdict, shown.hard), (Verdict::No, false));
 
-    // A witness that was suspended is unreliable too.
+    // The observations of a region whose node was suspended are unreliable too.
     override_reports(&mut world, [|_| {}, |report| report.stood_still = Millis::secs(3), |_| {}]);
     world.advance(Millis::secs(10));
     let stood = "us-west-2 stood still for 3.0 s within the last minute";
     assert_eq!(doubt(&world).as_deref(), Some(stood));
     assert_eq!(world.machine.promotions().len(), 0);
 
-    // Once the witness is reliable again the controller opens the request, and a later suspension does not void it.
+    // Once the observing region is reliable again, the controller opens the request. A later suspension does not void
+    // the request.
     override_report(&mut world, WEST, |_| {});
     world.advance(Millis::secs(10));
     let open: Vec<_> = world.machine.promotions().values().filter(|p| p.is_open()).collect();
@@ -398,7 +400,7 @@ fn restarted_witness_does_not_block_a_failover() {
     let mut world = World::running(Mode::Approve);
     world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::mins(2));
-    // Simulate a restarted witness: it counts the outage only from now.
+    // Simulate a restart of an observing node, which counts the outage only from now.
     world.cut.insert((WEST.into(), EAST.into()), world.now);
     world.advance(Millis::secs(15));
     let unsure = diagnose(&world.machine)

@@ -13,7 +13,7 @@ fn set_worker_up(world: &mut World, region: &str, is_up: bool) {
     world.workers.get_mut(region).unwrap().up = is_up;
 }
 
-/// Returns how many of six expiries the holder's region recovers from.
+/// Lets the holder's lease expire six times, and returns how often its region gets the lease back without approval.
 fn regrants(report: fn(&mut WorkerReport)) -> usize {
     let mut world = World::current(Mode::Approve);
     world.worker_report_overrides.insert(EAST.into(), report);

@@ -1,7 +1,8 @@
 //! Property tests of the state machine's invariants, over random sequences of faults and requests.
 //!
-//! After each entry, `World::propose` checks that `apply` is deterministic, that `changed` is exact, that tokens only
-//! grow and that the audit chain verifies. This file checks the properties that depend on the passage of time.
+//! After each entry, `World::propose` checks that `apply` is deterministic, that it names exactly the changed records,
+//! that tokens only grow and that the audit chain verifies. This file checks the properties that depend on the passage
+//! of time.
 
 use super::world::{World, approve_command, promotion_request, warm};
 use crate::controller::{explain, steps};
@@ -193,7 +194,7 @@ proptest! {
     }
 }
 
-/// The five commands between the last approval and the workers' seals are proposed together.
+/// The five commands that follow the last approval need no response from a worker, so they are proposed together.
 #[test]
 fn steps_that_need_no_worker_are_proposed_together() {
     let mut world = World::running(Mode::Approve);
@@ -221,7 +222,8 @@ fn steps_that_need_no_worker_are_proposed_together() {
     );
 }
 
-/// The far end of a cut link cannot report if the leader is at the near end, so the third region's report decides.
+/// If the leader is at one end of a cut link, the region at the other end cannot report, so the third region's report
+/// decides the diagnosis.
 #[test]
 fn cut_from_the_leader_is_diagnosed_through_the_third_region() {
     let mut world = World::running(Mode::Approve);
@@ -254,8 +256,8 @@ fn a_region_whose_worker_renews_is_not_lost() {
     assert!(is_lost(&world));
 }
 
-/// An unreachable holder may resume writing after its barrier while its lease is live. Only its own sealed sink proves
-/// where it ended, so the lease's expiry alone must not complete a switchover.
+/// An unreachable holder that has stopped for a switchover may resume writing while its lease is live. Only its own
+/// sealed sink shows where its writes ended, so the lease's expiry alone must not complete a switchover.
 #[test]
 fn switchover_rolls_back_if_the_holder_is_lost_before_sealing() {
     let mut world = World::running(Mode::Approve);

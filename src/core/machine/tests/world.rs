@@ -43,7 +43,8 @@ const START_WALL_MS: u64 = 1_735_689_600_000;
 const TIME_STEP: Millis = Millis(500);
 /// How often a primary seals a batch.
 const BATCH_INTERVAL: Millis = Millis::secs(20);
-/// Ticks, renewals and reports are checked against copies of the state machine only at every n-th log index.
+/// The interval, in log indexes, at which ticks, renewals and reports are also applied to a copy of the state machine
+/// to compare the results.
 const COPY_CHECK_INTERVAL: u64 = 16;
 
 pub(crate) fn warm() -> ScopeId {
@@ -78,7 +79,7 @@ pub(crate) fn command_driver(program: &str) -> Driver {
 /// A model of one worker and its sink.
 #[derive(Clone)]
 pub(crate) struct Worker {
-    /// A region's first worker is named after the region.
+    /// The worker's name. A region's first worker is named after the region.
     name: RegionName,
     region: RegionName,
     boot: u64,
@@ -95,7 +96,7 @@ pub(crate) struct Worker {
     last_visible: Option<WallTime>,
     batch_due: LogTime,
     merge_result: Option<ReconcileResult>,
-    /// Batches by number, so that others can fetch them.
+    /// The worker's batches by sequence number, which other workers can fetch.
     chain: BTreeMap<u64, (Position, u64, WallTime)>,
     pub up: bool,
 }
@@ -112,7 +113,7 @@ pub(crate) struct World {
     pub lost: BTreeMap<RegionName, LogTime>,
     /// Links that are cut in both directions, and since when.
     pub cut: BTreeMap<(RegionName, RegionName), LogTime>,
-    /// The audit chain up to here has been verified.
+    /// The position up to which the audit chain has been verified.
     audited: Position,
     /// Regions whose node's reports do not reach the leader. Their workers renew through the third region.
     pub muted: BTreeSet<RegionName>,
@@ -298,7 +299,8 @@ impl World {
         self.propose(Actor::Controller, Command::NotificationResult(result)).answer.unwrap();
     }
 
-    /// Releases the lease of the holder in the east, which asks to keep the scope for its return.
+    /// Releases the lease of the holder in the east, and keeps the scope reserved for that holder's return for
+    /// `keep_for`.
     pub fn release_lease(&mut self, keep_for: Millis) -> SessionKey {
         let lease = self.scope().lease.clone().unwrap();
         let (session, token) = (lease.holder.clone(), lease.token);
@@ -314,7 +316,7 @@ impl World {
         self.propose(actor, Command::EndSession(EndSession { session })).answer.unwrap();
     }
 
-    /// Loses the holder's region, and waits until the controller requests a failover.
+    /// Simulates the loss of the holder's region, and waits until the controller requests a failover.
     pub fn lose_holder_region(&mut self) -> PromotionId {
         let (holder, before) = (self.holder().unwrap(), self.machine.promotions().len());
         self.lost.insert(holder, self.now);
@@ -747,7 +749,7 @@ impl Worker {
         }
         (self.role, self.token, self.sealed) = (Role::Primary, token, None);
         self.highest = self.highest.max(token);
-        self.append(0, wall); // The epoch's opening record.
+        self.append(0, wall); // Each epoch opens with an empty record.
         self.first_visible = Some(wall);
         self.batch_due = now + BATCH_INTERVAL;
     }

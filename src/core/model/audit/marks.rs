@@ -10,11 +10,11 @@ use super::AuditHead;
 use crate::types::time::{LogTime, Millis};
 use serde::{Deserialize, Serialize};
 
-/// The number of marks per retention period. An entry outlives the period by about one mark interval: a month if the
-/// period is two years.
+/// How many times per retention period the head of the audit chain is saved as a point for later truncation. An entry
+/// outlives the period by about one such interval: a month if the period is two years.
 const MARKS_PER_RETENTION: u64 = 24;
 
-/// A saved head of the audit chain.
+/// A saved head of the audit chain, up to which the audit log can be truncated later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// Entries up to `head` were written at or before this time, and later entries at or after it.
@@ -22,8 +22,8 @@ pub struct Mark {
     pub head: AuditHead,
 }
 
-/// Adds a mark at `head` if one is due, and drops the marks whose entries have all reached the `retention`. Call this
-/// before appending an entry. Returns whether `marks` changed.
+/// Saves `head` as a truncation point (a mark) if one is due, and drops the marks whose entries are all older than
+/// `retention`. Call this before appending an entry. Returns whether `marks` changed.
 pub fn update_marks(
     marks: &mut Vec<Mark>,
     head: &AuditHead,

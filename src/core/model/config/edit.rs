@@ -1,8 +1,8 @@
 //! Edits: the changes that users can make to the configuration of a running cluster.
 //!
 //! An edit carries the old and the new value, and applies only if the current value equals the old one. Concurrent
-//! changes are therefore detected, and the inverse of an edit reverts it. [`Edit::lines`] is hashed into the audit
-//! chain.
+//! changes are therefore detected, and the inverse of an edit reverts it. The text from [`Edit::describe_changes`] is
+//! hashed into the audit chain.
 
 use super::market::{Listing, SymbolMaps};
 use super::{ClusterConfig, Limits, RegionConfig};
@@ -113,7 +113,7 @@ pub enum Edit {
     /// Changes a scope's symbols and venues.
     Listing {
         id: ScopeId,
-        /// The old value; absent if the scope had no replicated list.
+        /// The old value; absent if the scope's symbols and venues were not part of the replicated configuration.
         was: Option<Listing>,
         becomes: Option<Listing>,
     },

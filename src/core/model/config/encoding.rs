@@ -111,7 +111,7 @@ fn required<'de, A: SeqAccess<'de>, T: Deserialize<'de>>(fields: &mut A) -> Resu
     fields.next_element()?.ok_or_else(|| de::Error::custom("the configuration is truncated"))
 }
 
-/// Reads the next field if its flag is set.
+/// Reads the next field of the binary encoding if `flag` marks that field as present.
 fn optional<'de, A, T>(fields: &mut A, flag: u64) -> Result<T, A::Error>
 where
     A: SeqAccess<'de>,

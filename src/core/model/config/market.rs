@@ -19,9 +19,9 @@ pub type SymbolMaps = BTreeMap<String, BTreeMap<String, String>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Market {
-    /// A scope without an entry uses the lists in the workers' settings files.
+    /// The symbols and venues of each scope. A scope without an entry uses the lists in the workers' settings files.
     pub scopes: BTreeMap<ScopeId, Listing>,
-    /// By venue, configured currencies or pairs and the venue's own names for them.
+    /// For each venue, a map from configured currencies or pairs to the venue's own names for them.
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
     pub maps: SymbolMaps,
 }
@@ -50,7 +50,7 @@ pub struct Listing {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Assignment {
-    /// The cluster within which `version` counts.
+    /// The id of the cluster. Values of `version` are comparable only within one cluster.
     pub cluster: ClusterId,
     /// The configuration version.
     pub version: u64,

@@ -32,7 +32,7 @@ fn masked(url: &str, tag: &str) -> String {
     }
 }
 
-/// Returns the tag after `***`, or `None` if the URL is not redacted.
+/// Returns the suffix after `***` that identifies which URL was redacted, or `None` if the URL is not redacted.
 fn redaction_tag(url: &str) -> Option<&str> {
     let (_, rest) = url.split_once("://")?;
     rest.split_once('/')?.1.strip_prefix(MASK)
@@ -64,8 +64,8 @@ impl Edit {
         }
     }
 
-    /// Returns a copy with redacted URLs. A URL that changes is tagged `before` in the old value and `after` in the
-    /// new.
+    /// Returns a copy with redacted URLs. If the edit changes a URL, the suffix `before` is appended to the redacted
+    /// old URL and the suffix `after` to the redacted new URL.
     fn masked(&self, before: &str, after: &str) -> Self {
         let mut edit = self.clone();
         let is_unchanged = |drivers: &Drivers, name: &Name, url: &str| {
@@ -112,7 +112,8 @@ impl Edit {
 }
 
 impl Change {
-    /// Returns a copy with redacted URLs, tagged with the id of the rule change.
+    /// Returns a copy with redacted URLs. Each ends in the id of the rule change, so that the real URL can be looked up
+    /// later.
     pub fn redacted(&self, rule: RuleId) -> Self {
         match self {
             Self::Configuration { edits } => Self::Configuration {
@@ -168,7 +169,7 @@ pub struct UnknownAddress {
 /// The sources of the real URLs behind redacted ones.
 pub struct Secrets<'a> {
     pub config: &'a ClusterConfig,
-    /// The rule changes, which resolve tags such as `***R-7`.
+    /// The rule changes, in which the real URL is looked up when a redacted URL ends in a rule change's id.
     pub rules: &'a BTreeMap<RuleId, RuleChange>,
 }
 
