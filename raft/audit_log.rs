@@ -1,8 +1,9 @@
 //! The on-disk log of this node's audit entries, in order. The state machine keeps only the newest ones.
 //!
-//! Invariants: sequence numbers are contiguous, and the Raft log may be purged past an entry only once that entry's
-//! audit entries are durable ([`AuditLog::sync`]). Installing a snapshot leaves a gap: [`AuditLog::missing`] reports
-//! it, and the node fetches those entries from its peers. Entries after a gap wait in memory until it is filled.
+//! Invariants: sequence numbers are contiguous, and a Raft log entry may be purged only once the audit entries that it
+//! produced are durable ([`AuditLog::sync`]). Installing a snapshot leaves a gap: [`AuditLog::missing_range`] reports
+//! the gap, and the node fetches the missing entries from its peers. Entries after a gap wait in memory until the gap
+//! is filled.
 //!
 //! The cluster agrees on where the audit log starts ([`cryptorun_core::model::audit::marks`]). Earlier entries count as
 //! pruned: they are not waited for, and are removed one segment at a time.
@@ -24,15 +25,17 @@ use std::sync::{Arc, Mutex};
 
 const KIND: u8 = 1;
 const VERSION: u16 = 1;
-/// Number of entries between indexed offsets. A read starts at an indexed entry and skips forward.
+/// The in-memory index stores the file offset of one entry in this many. A read starts at an indexed entry and skips
+/// forward.
 const INDEX_STRIDE: u64 = 64;
-/// Audit entries are rare and about 200 bytes each, so a segment holds about 20 000.
+/// Size of one segment file. Audit entries are rare and about 200 bytes each, so a segment holds about 20 000 entries.
 const SEGMENT_BYTES: u64 = 4 << 20;
 /// Approximate size of an audit entry on disk.
 const ENTRY_BYTES: usize = 256;
 /// Maximum size of one disk read.
 const READ_BYTES: usize = 1 << 20;
-/// Maximum number of entries buffered after a gap. Further entries are dropped and fetched again later.
+/// Maximum number of entries held in memory while earlier entries are missing. Further entries are dropped and fetched
+/// again later.
 const BUFFERED_MAX: usize = 20_000;
 
 /// A handle to the audit log. Clones share the same log.
@@ -48,8 +51,8 @@ struct State {
     last: u64,
     /// Sequence number of the first entry on this disk.
     first: u64,
-    /// Offset of every [`INDEX_STRIDE`]th entry, once it is durable. For a segment that was not fully replayed at
-    /// startup, only the start is indexed until the segment is read.
+    /// The log offset of every [`INDEX_STRIDE`]th durable entry, by sequence number. If a segment was not fully read at
+    /// startup, only its start is indexed until a later read covers the segment.
     offsets: BTreeMap<u64, LogOffset>,
     /// Entries that arrived after a gap and wait for it to be filled.
     buffered: BTreeMap<u64, AuditEntry>,
@@ -135,8 +138,8 @@ impl AuditLog {
         removed
     }
 
-    /// Returns the missing sequence numbers: up to the first buffered entry or, if there is none, through `head`, the
-    /// state machine's last audit entry.
+    /// Returns the range of sequence numbers that this log must fetch next, if any. The range ends before the first
+    /// entry that waits in memory. If no entry waits, the range includes `head`, the state machine's last audit entry.
     pub fn missing(&self, head: u64) -> Option<Range<u64>> {
         let state = lock(&self.state);
         let next = state.buffered.keys().next().copied().unwrap_or(head + 1);

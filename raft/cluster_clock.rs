@@ -1,7 +1,8 @@
 //! The wall time on which a majority of the nodes agrees.
 //!
-//! A node and the worker beside it share their host's clock, so neither can judge the other. The peers' clocks are
-//! therefore carried forward on this host's boot clock, and a step of any one wall clock does not move the result.
+//! A node and the worker on the same host share one clock, so they cannot detect its error by comparing their times.
+//! This module therefore records each peer's wall time and extrapolates it with this host's boot clock. A jump of any
+//! single wall clock does not change the result.
 
 use cryptorun_core::machine::diagnose::{CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, CLOCK_WARN_MS};
 use cryptorun_core::types::clock_offset::Offset;
@@ -12,7 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A clock whose wall time is the host's, unless a majority of the nodes contradicts it. It is then their median.
+/// A clock that reports the host's wall time, unless a majority of the nodes disagrees with the host. In that case it
+/// reports the median of the nodes' times.
 pub struct ClusterClock {
     host: Arc<dyn Clock>,
     peers: Mutex<PeerClocks>,
@@ -38,8 +40,9 @@ impl ClusterClock {
         Self { host, peers: Mutex::default() }
     }
 
-    /// Sets the other nodes of the cluster. If the cluster has already diagnosed this host's clock as wrong, the
-    /// peers that have answered since the start are enough to outvote it.
+    /// Sets the other nodes of the cluster. `is_diagnosed` means that the cluster already knows this host's clock to be
+    /// wrong. The peers that have responded since startup then override the host's time, even if they are not a
+    /// majority.
     pub fn set_peers(&self, nodes: &[u64], is_diagnosed: bool) {
         let mut peers = lock(&self.peers);
         peers.readings.retain(|node, _| nodes.contains(node));
@@ -117,7 +120,8 @@ mod tests {
         WallTime(TRUE_MS.saturating_add_signed(ms))
     }
 
-    /// Returns a clock with peers 2 and 3, of which the first `peers.len()` have answered.
+    /// Returns a host clock and a cluster clock with peers 2 and 3. The arguments are clock errors in milliseconds: one
+    /// for the host, and one for each peer that has responded.
     fn clock(host: i64, peers: &[i64]) -> (Arc<ManualClock>, ClusterClock) {
         let host = Arc::new(ManualClock::new(off_by(host)));
         let clock = ClusterClock::new(host.clone());

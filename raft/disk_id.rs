@@ -46,7 +46,7 @@ impl fmt::Display for DiskId {
     }
 }
 
-/// This node's disk id, and the disk ids that the members joined with.
+/// This node's disk id, and the disk id that each cluster member had when it joined.
 #[derive(Debug)]
 pub(crate) struct MemberDisks {
     own: DiskId,

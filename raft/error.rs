@@ -72,8 +72,9 @@ impl Outdated {
 
     /// Checks that this program supports the cluster version that `command` would set.
     ///
-    /// Otherwise this program would reject an entry that the other nodes accept. Such an entry enters the log only if
-    /// every program supported the version at that time, so this program was installed later.
+    /// Without this check, this program would reject an entry that the other nodes accept. An upgrade enters the log
+    /// only if every running program supports the new version, so the check fails only if an older program was
+    /// installed afterwards.
     pub fn check_entry(machine: &Machine, command: &Command) -> Result<(), Self> {
         let change = match command {
             Command::SetClusterVersion(set) => return Self::check_version(set.version),
@@ -105,7 +106,7 @@ impl RaftStartError {
     }
 }
 
-/// The reason why a proposal has no result.
+/// The reason why proposing a command to Raft failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Another node is the leader; retry there. Nothing was appended.

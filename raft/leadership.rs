@@ -1,14 +1,16 @@
-//! Leadership state, and the anchor from which a leader derives `LogTime`.
+//! Leadership state, and the anchor (the starting point) from which a leader derives `LogTime`, the cluster's logical
+//! time.
 //!
-//! A new leader first applies its own first entry. By then everything that its predecessors committed is applied, so
-//! the state machine's time is the highest stamp so far. The leader adds [part of the election](counted_election_time)
-//! to that base, and advances it with its own `CLOCK_BOOTTIME`, read after the base was taken. So `LogTime` never runs
-//! ahead of real time by more than the clock's rate error, and a long period without a leader does not count.
+//! A new leader first applies its own first entry. By then everything that earlier leaders committed is applied, so the
+//! state machine's time is the highest timestamp so far. The leader takes that time as its base, adds [part of the
+//! election's duration](counted_election_time), and advances the result with its own `CLOCK_BOOTTIME`, read after the
+//! base was taken. So `LogTime` never runs ahead of real time by more than the clock's rate error, and a long period
+//! without a leader does not count.
 //!
 //! A restored cluster jumps to its backup's time in one step, and its leader counts from there.
 //!
-//! Nothing is stamped before an anchor exists. Every proposal is bound to the leadership whose anchor stamped it, and
-//! openraft rejects the proposal once that leadership has ended.
+//! No entry is timestamped before an anchor exists. Every proposal is bound to the leadership whose anchor gave its
+//! timestamp, and openraft rejects the proposal once that leadership has ended.
 
 use crate::types::LeaderId;
 use cryptorun_core::types::time::{LogTime, Millis, Stamp, Timing};
@@ -31,11 +33,13 @@ impl Anchor {
     }
 }
 
-/// Returns the time that a new leader adds to LogTime, if its predecessors' last entry arrived `elapsed` ago.
+/// Returns how much of the election's duration a new leader adds to `LogTime`. `elapsed` is the time since the last
+/// entry from an earlier leader arrived.
 ///
-/// Every earlier stamp was given before that entry arrived, so any part of `elapsed` is safe to count. Counting it
-/// lets the leases of a lost leader's region expire sooner. Only the shortest possible election counts, which leaves
-/// healthy holders time to find the new leader. After a longer outage nothing counts, and they keep their leases.
+/// All earlier timestamps were assigned before that entry arrived, so any part of `elapsed` is safe to add. Adding it
+/// lets the leases in a failed leader's region expire sooner. At most the duration of the shortest possible election is
+/// added, which leaves healthy lease holders time to find the new leader. After a longer outage nothing is added, so
+/// the holders keep their leases.
 pub(crate) fn counted_election_time(timing: &Timing, elapsed: Duration) -> Millis {
     match Millis::from(elapsed) {
         elapsed if elapsed > timing.holder_span() => Millis::ZERO,
@@ -51,7 +55,8 @@ pub struct Leadership {
     pub term: u64,
     /// Whether this node is the leader.
     pub leading: bool,
-    /// Whether this node is the leader and has applied its own first entry, so that it may stamp and propose commands.
+    /// Whether this node is the leader and has applied its own first entry, so that it may timestamp and propose
+    /// commands.
     pub may_propose: bool,
 }
 

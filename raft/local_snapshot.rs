@@ -1,8 +1,8 @@
 //! A copy of one node's complete state, for recovery when no other node is left.
 //!
-//! Applied entries are committed. Later log entries may be committed too: an entry that this node and a lost leader
-//! both stored may have been acknowledged. So all entries are included, like requests with an unknown outcome that
-//! succeeded.
+//! The copy includes the log entries that this node has not yet applied. Such an entry may be committed: if both this
+//! node and a lost leader stored it, the client may have received an acknowledgement. Including an uncommitted entry
+//! has the same effect as a request with an unknown outcome that succeeded.
 
 use crate::node::Node;
 use crate::types::EntryPayload;

@@ -40,14 +40,14 @@ pub const APPEND_ENTRIES_MAX: u64 = 256;
 /// Segments are small because startup reads them whole, and the log keeps only about 15 000 entries (typically 6 MB).
 const SEGMENT_BYTES: u64 = 4 << 20;
 
-/// A check that must pass before log entries are purged.
+/// A check that must pass before Raft log entries are purged.
 #[async_trait]
 pub trait PurgeGate: Send + Sync {
     /// Waits until all entries up to `id` can be recovered without the log.
     async fn prepare_purge(&self, id: LogId) -> io::Result<()>;
 }
 
-/// A gate that allows every purge, for testing the log on its own.
+/// A [`PurgeGate`] that allows every purge, for testing the log on its own.
 #[derive(Debug)]
 pub struct NoGate;
 
@@ -71,7 +71,7 @@ pub struct LogStore {
 pub(crate) struct AppendTimes(Arc<Mutex<LogCache>>);
 
 impl AppendTimes {
-    /// Returns `None` for an entry that this process did not append, or that is purged.
+    /// Returns when the entry at `index` was appended, or `None` if this process did not append it or it is purged.
     pub fn of(&self, index: u64) -> Option<BootTime> {
         lock(&self.0).entry(index)?.appended_at
     }
@@ -82,9 +82,9 @@ struct LogCache {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
-    /// See [`LogRecord::Peer`].
+    /// For each node id, how many write batches that node's log is known to have synced. See [`LogRecord::Peer`].
     peer_batches: BTreeMap<u64, u64>,
-    /// The consecutive entries after `purged`.
+    /// The consecutive entries that follow the last purged entry.
     entries: VecDeque<CachedEntry>,
 }
 
@@ -127,7 +127,7 @@ impl LogStore {
         let has_disk_id = lock(&cache).replay(&records, &display_path)?;
         let store = Self { log, cache, gate, clock: None };
         if !has_disk_id {
-            store.append_unsynced(&LogRecord::Disk(new_disk_id)); // Queued before any vote or entry under this id.
+            store.append_unsynced(&LogRecord::Disk(new_disk_id)); // Written before any vote or entry.
         }
         Ok(store)
     }
@@ -142,7 +142,7 @@ impl LogStore {
         lock(&self.cache).vote
     }
 
-    /// Returns the number of batches that each node's log is known to have synced.
+    /// Returns, for each node id, how many write batches that node's log is known to have synced.
     pub(crate) fn peer_batches(&self) -> BTreeMap<u64, u64> {
         lock(&self.cache).peer_batches.clone()
     }
@@ -210,7 +210,7 @@ impl LogCache {
         self.entries.back().map(|cached| cached.entry.log_id).or(self.purged)
     }
 
-    /// Returns the index at which `entries` starts.
+    /// Returns the log index of the first cached entry.
     fn first(&self) -> u64 {
         let first = self.entries.front().map(|cached| cached.entry.log_id.index);
         first.or(self.purged.map(|id| id.index + 1)).unwrap_or(0)
@@ -221,8 +221,8 @@ impl LogCache {
         self.entries.get(usize::try_from(at).ok()?)
     }
 
-    /// Returns the records that start each segment. They may be newer than the entries that follow them, which is safe:
-    /// none of them does harm by being known early.
+    /// Returns the records that are written at the start of each segment: the disk id, vote, purge position, commit
+    /// position and peers' batch counts. These may be newer than the entries that follow them, which is harmless.
     fn segment_preamble(&self) -> Vec<LogRecord> {
         let disk = Some(LogRecord::Disk(self.disk));
         let vote = self.vote.map(LogRecord::Vote);
@@ -278,7 +278,8 @@ impl LogCache {
         if let Some((want, _)) = (start..).zip(indices).find(|(want, got)| want != got) {
             return Err(RaftStartError::Hole { path: PathBuf::from(path), index: want });
         }
-        // The commit mark is written lazily, and a segment's preamble may put it ahead of entries lost in a crash.
+        // The stored commit position can be ahead of the last entry: it is written lazily and repeated at the start of
+        // each segment, so it may survive a crash that loses the entries.
         let last = self.last();
         if self.committed > last {
             self.committed = last;
@@ -395,7 +396,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         lock(&self.cache).purge(id);
         self.append_durable(&LogRecord::Purge(id)).await?;
         let oldest = lock(&self.cache).entries.front().map(|cached| cached.segment);
-        // The current segment contains the purge mark, either as a record or in its preamble.
+        // Never remove the current segment: it stores the purge position, either as an appended record or among its
+        // first records.
         let keep = oldest.unwrap_or(u64::MAX).min(self.log.current_segment());
         self.log.remove_segments_below(keep).map(drop)
     }

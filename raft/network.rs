@@ -45,7 +45,7 @@ pub mod lane {
     pub const AUDIT: u8 = 7;
     /// A request forwarded to the leader's control layer.
     pub const FORWARD: u8 = 8;
-    /// An exchange of disk progress, which detects restored disks.
+    /// An exchange of the nodes' counts of synced log batches, which detects a disk that was restored from a backup.
     pub const PROGRESS: u8 = 9;
 
     /// Returns whether a follower needs this kind of message to catch up after an absence.
@@ -54,10 +54,12 @@ pub mod lane {
     }
 }
 
-/// Maximum number of unacknowledged appends. At 4 000 writes per second and 100 ms, each carries six entries.
+/// Maximum number of unacknowledged append requests. At 4 000 writes per second and a round trip of 100 ms, each
+/// request then carries six entries.
 const IN_FLIGHT_MAX: usize = 64;
-/// How long an append without entries waits for a later request to carry its commit index. This saves a message, its
-/// response and four wake-ups per write. If no request follows, followers apply that much later.
+/// How long an append request without entries is held back, in case a later request can carry its commit index. This
+/// saves a message, its response and four task wake-ups per write. If no request follows, followers apply the committed
+/// entries later by this delay.
 const COMMIT_INDEX_DELAY: Duration = Duration::from_millis(1);
 /// Size of a snapshot chunk: small enough that appends can be sent between chunks.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -252,10 +254,10 @@ impl Connection {
     }
 }
 
-/// A pipelined append stream.
+/// A stream of append requests to one peer, sent without waiting for earlier responses.
 ///
-/// The stream is opened only with the first request. openraft applies its retry backoff inside the input stream, so an
-/// error before the input's first poll would be retried immediately and forever.
+/// The network stream is opened only when the first request arrives. openraft waits for its retry backoff inside the
+/// `input` stream, so an error returned before `input` is first polled would be retried immediately and forever.
 struct AppendPipeline<S> {
     input: S,
     connection: Connection,
@@ -270,8 +272,8 @@ struct AppendPipeline<S> {
     /// because resetting the timer for every request would wake the runtime each time.
     timer: Pin<Box<Sleep>>,
     is_armed: bool,
-    /// The last log id of openraft's original request, if [`NextIndex`] replaced that request with a later one. Debug
-    /// builds of openraft assert that a response does not go beyond it.
+    /// The last log id of openraft's original request, if [`NextIndex`] replaced that request with one that starts
+    /// later in the log. Debug builds of openraft assert that a response does not acknowledge entries beyond this id.
     original_last: Option<LogId>,
     input_ended: bool,
     /// How long the stream may be idle while responses are outstanding.
@@ -350,7 +352,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         rewritten
     }
 
-    /// Defers a request without entries. It supersedes an already deferred request, but keeps that one's deadline.
+    /// Holds back a request without entries. If a request is already held back, the new request replaces it and
+    /// inherits its deadline.
     fn defer(&mut self, request: AppendRequest) {
         let deadline =
             self.deferred.as_ref().map_or(Instant::now() + COMMIT_INDEX_DELAY, |it| it.1);

@@ -37,14 +37,16 @@ impl NextIndex {
         };
     }
 
-    /// Returns a replacement for an append that probes below the follower's known log end. The replacement starts at
-    /// that end and carries the missing entries, at most up to the leader's own first entry.
+    /// If `append` starts before the follower's known last entry, returns a request to send instead. That request
+    /// starts after the follower's last entry and carries the missing entries, at most up to the leader's own first
+    /// entry.
     pub fn skip_ahead(&self, to: u64, append: &AppendRequest) -> Option<AppendRequest> {
         let AppendRequest { vote, prev_log_id, leader_commit, .. } = *append;
         let leader = vote.leader_id;
         let known = lock(&self.ends).get(&to).copied();
         let (_, end) = known.filter(|(voted_for, _)| *voted_for == leader)?;
-        // A restored follower may lack `end`, and openraft panics on a conflict for an append without a previous entry.
+        // Do not replace an append that has no previous entry. A follower with a restored disk may lack `end` and
+        // report a conflict, and openraft panics on a conflict for such an append.
         prev_log_id?;
         if prev_log_id >= Some(end) || self.log.log_id(end.index) != Some(end) {
             return None;
@@ -55,7 +57,7 @@ impl NextIndex {
         Some(AppendRequest { vote, prev_log_id: Some(end), entries, leader_commit })
     }
 
-    /// Forgets a follower's log end if the follower reported a conflict at that entry.
+    /// Forgets a follower's recorded last log id if the follower reported a conflict at that same entry.
     pub fn record_conflict(&self, follower: u64, at: LogId) {
         let mut ends = lock(&self.ends);
         if ends.get(&follower).is_some_and(|(_, end)| *end == at) {

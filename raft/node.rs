@@ -73,7 +73,7 @@ pub(crate) struct Inner {
     /// When the last append from each peer arrived.
     last_appends: Mutex<BTreeMap<u64, BootTime>>,
     pub quorum_lost: Mutex<Option<BootTime>>,
-    /// Set while this node leads and no entry has been committed for as long as a lease lasts.
+    /// Set while this node is the leader and its pending entries have not committed for a whole lease TTL.
     pub is_stalled: AtomicBool,
     pub members: watch::Sender<Members>,
     /// The reason why this program is too old for the cluster, once that is detected.
@@ -128,7 +128,7 @@ pub struct Members {
     pub joint: bool,
 }
 
-/// A purge gate that is set later, because the log is opened before the state machine that acts as its gate.
+/// A purge check that is filled in later, because the log is opened before the state machine that performs the check.
 #[derive(Default)]
 struct DeferredPurgeGate(OnceLock<Arc<dyn PurgeGate>>);
 
@@ -166,7 +166,8 @@ impl Node {
             let audit = AuditLog::open(disk.clone(), &dir.join("audit"), owner, bytes, mode)?;
             Ok::<_, RaftStartError>((log.with_clock(platform.clock.clone()), audit))
         };
-        // Loading the state store grows with the promotions and opening the logs with the entries, so do both at once.
+        // Load the state store and open the logs concurrently. Both can be slow: the store grows with the number of
+        // promotions, and the logs grow with the number of entries.
         let held = store.clone();
         let load = settings.blocking().run(move || Ok(state_store::load(held.as_ref())));
         let (stored, logs) = tokio::join!(load, async { open_logs() });
@@ -237,7 +238,7 @@ impl Node {
         self.0.id
     }
 
-    /// Returns the clock that stamps this node's entries.
+    /// Returns the clock that timestamps this node's log entries.
     pub fn clock(&self) -> &ClusterClock {
         &self.0.clock
     }
@@ -267,7 +268,8 @@ impl Node {
         self.0.machine.inner().applied.subscribe()
     }
 
-    /// Watches the index of the last applied entry that changed any state besides the clock and the sessions' reports.
+    /// Watches the index of the last applied entry that changed the state, ignoring changes to the clock and to the
+    /// status that workers report with their renewals.
     pub fn last_change(&self) -> watch::Receiver<u64> {
         self.0.machine.inner().last_change.subscribe()
     }
@@ -302,12 +304,13 @@ impl Node {
         Some(Millis::from(self.0.platform.clock.boot() - since))
     }
 
-    /// Returns the number of batches that this node's log has synced.
+    /// Returns the number of write batches that this node's Raft log has synced to disk.
     pub fn synced_batches(&self) -> u64 {
         self.0.log.segments().synced_batches()
     }
 
-    /// Returns the nodes, including this one, that respond but do not count as voters.
+    /// Returns the nodes, possibly including this one, that are reachable but do not count as voters because they are
+    /// behind or their disk was wiped or restored.
     pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
         self.0.recovery.conditions()
     }
@@ -339,7 +342,7 @@ impl Node {
         }
     }
 
-    /// Returns the space shortage while this node's disk is full.
+    /// Returns the path and the needed and free bytes if this node's disk is full, or `None` otherwise.
     pub fn no_space(&self) -> Option<NoSpace> {
         self.0.no_space()
     }
@@ -444,13 +447,12 @@ impl Node {
 }
 
 impl Inner {
-    /// Returns the id of the node with this certificate, if its messages are accepted. Members are; replaced nodes are
-    /// not.
+    /// Returns the id of the node whose certificate has this region and name, or `None` if its messages must be
+    /// rejected. Messages from members are accepted, and messages from replaced nodes are rejected.
     ///
-    /// Other nodes from the host's configuration file are accepted only while this node is not in a membership: before
-    /// one exists, and until it has joined. There is one exception: a member without a quorum may have missed that a
-    /// node joined, and would otherwise never find out. It accepts Raft's own traffic from configured nodes, and
-    /// nothing else.
+    /// A non-member that is listed in this host's configuration file is accepted only until this node has joined a
+    /// cluster. There is one exception: a member without a quorum may have missed that a node joined, and would
+    /// otherwise never find out. Such a member accepts Raft's own traffic from configured nodes, and nothing else.
     pub fn member_by_certificate(&self, region: &str, name: &str, lane: u8) -> Option<u64> {
         let is = |member: &Member| member.region.as_str() == region && member.name == name;
         let joined = {
@@ -487,7 +489,8 @@ impl Inner {
         )));
     }
 
-    /// Returns the space shortage if there is no room for a log's next segment or for a snapshot.
+    /// Returns the path and the needed and free bytes if the disk has no room for a log's next segment or for a
+    /// snapshot.
     pub fn no_space(&self) -> Option<NoSpace> {
         let machine = self.machine.inner();
         let logs = [self.log.segments(), machine.audit.segments()];

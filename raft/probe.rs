@@ -37,7 +37,7 @@ pub struct AppliedEntry<'a> {
     pub machine: &'a Machine,
 }
 
-/// The state that an outgoing message claims to be durable on the sender's disk.
+/// The log entry or vote that an outgoing message claims to be durable on the sender's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DurabilityClaim {
     /// The log is durable up to and including this entry.
@@ -45,18 +45,18 @@ pub enum DurabilityClaim {
     Vote(Vote),
 }
 
-/// Returns the durability claim that an append response makes, if any.
+/// Returns the entry that an append response claims to be durable, if any.
 pub fn claim_of_append_reply(response: &[u8]) -> Option<DurabilityClaim> {
     rpc::decode_append_reply(response).ok()?.ok().flatten().map(DurabilityClaim::Entry)
 }
 
-/// Returns the durability claim that a vote response makes, if the vote was granted.
+/// Returns the vote that a vote response claims to be durable, if the vote was granted.
 pub fn claim_of_vote_reply(response: &[u8]) -> Option<DurabilityClaim> {
     let voted = rpc::decode_vote_reply(response).ok()?;
     voted.vote_granted.then_some(DurabilityClaim::Vote(voted.vote))
 }
 
-/// Returns whether a node started from this disk would satisfy the claim.
+/// Returns whether a node started from this disk would have the claimed entry or vote.
 ///
 /// # Errors
 /// The node would not start.
@@ -87,10 +87,10 @@ pub async fn is_claim_durable(
     })
 }
 
-/// Returns the number of batches that a node started from this disk would remember of a peer's log.
+/// Returns how many synced write batches this disk's Raft log has recorded for `peer`.
 ///
 /// # Errors
-/// The node would not start.
+/// A node would not start from this disk.
 pub fn remembered_batches(
     peer: u64,
     disk: Arc<dyn Disk>,
@@ -107,7 +107,7 @@ fn open_log(
     owner: Owner,
     writer_mode: WriterMode,
 ) -> Result<LogStore, RaftStartError> {
-    // A copy of an initialized disk has an id already.
+    // `LogStore::open` needs an id for a new disk, but ignores it here because an initialized disk already has one.
     let new_disk_id = DiskId::generate(&SeededRandom::new(0));
     let (dir, gate) = (dir.join("log"), Arc::new(NoGate));
     LogStore::open(disk, &dir, owner, Some(256 << 10), writer_mode, gate, new_disk_id)

@@ -1,12 +1,12 @@
 //! Proposing commands to the Raft log.
 //!
 //! Invariants:
-//!  1. Stamps are assigned in append order: stamping and submitting to openraft form one critical section.
-//!  2. A command is appended under the leadership whose anchor stamped it, or not at all.
+//!  1. Timestamps are assigned in append order: timestamping and submitting to openraft form one critical section.
+//!  2. A command is appended under the same leadership that timestamped it, or not at all.
 //!  3. Commands that keep sessions alive have their own in-flight limit, so other load delays them only by the entries
 //!     that are already in flight.
-//!  4. A leader with a full disk reports that, and rejects every command that can wait. Session commands still commit
-//!     on the other nodes' disks until it has transferred its leadership.
+//!  4. A leader with a full disk rejects all commands except session commands. Session commands still commit on the
+//!     other nodes' disks until the leader has transferred its leadership.
 //!  5. `OutcomeUnknown` is returned whenever a command may have been appended but no result arrived.
 
 use crate::error::ProposeError;
@@ -27,11 +27,12 @@ use tokio::sync::{Mutex, Semaphore, watch};
 
 /// Maximum number of user and controller commands in flight. At 70 ms per commit, this allows 14 000 per second.
 pub const ADMISSIONS_MAX: usize = 1024;
-/// Maximum number of renewals and other session commands in flight. Each session has one, and there are far fewer
-/// sessions than this.
+/// Maximum number of renewals and other session commands in flight. Each session has one command in flight at a time,
+/// and there are far fewer sessions than this limit.
 pub const RENEWALS_MAX: usize = 1024;
 
-/// The two in-flight limits, the lock that orders appends, and the entries that await a result.
+/// The state of pending proposals: separate concurrency limits for session commands and other commands, the lock that
+/// orders appends, and the entries that await a result.
 pub(crate) struct ProposalQueues {
     admissions: Semaphore,
     renewals: Semaphore,
@@ -126,10 +127,10 @@ pub struct Committed {
 }
 
 impl Node {
-    /// Stamps and appends a command, and waits until it is committed and applied on this node.
+    /// Timestamps and appends a command, and waits until it is committed and applied on this node.
     ///
     /// # Errors
-    /// Only [`ProposeError::OutcomeUnknown`] leaves open whether the command was appended.
+    /// After [`ProposeError::OutcomeUnknown`], the command may have been appended. After any other error, it was not.
     #[boxed]
     pub async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
         self.0.propose(proposal).await
@@ -142,8 +143,8 @@ impl Node {
         Some(anchor.stamp(&self.0.clock).log)
     }
 
-    /// Returns the entries in flight. Call it before reading the state machine: the two together then miss no entry,
-    /// although some of the returned entries may already be applied.
+    /// Returns the entries that this leader has appended and that await a result. Call this before reading the state
+    /// machine, so that every entry appears in at least one of the two. Some returned entries may already be applied.
     pub fn in_flight(&self) -> InFlight {
         lock(&self.0.proposals.in_flight).clone()
     }
@@ -191,7 +192,8 @@ impl Inner {
         }
     }
 
-    /// Appends a tick without waiting for its commit. Called once per anchor, before `may_propose` is published.
+    /// Appends a `Tick` command, which advances `LogTime`, without waiting for its commit. Called once per `LogTime`
+    /// anchor, before `may_propose` is published.
     pub async fn append_tick(&self) {
         let _order = self.proposals.append_lock.lock().await;
         let Some(anchor) = *self.anchor.borrow() else { return };
@@ -207,7 +209,8 @@ impl Inner {
         }
     }
 
-    /// Waits until this leader has an anchor. It must first apply its own first entry: a round trip and a sync.
+    /// Waits until this leader has the anchor from which it timestamps entries. The leader must first apply its own
+    /// first entry, which takes a round trip and a disk sync.
     async fn wait_for_anchor(&self) -> Result<(), ProposeError> {
         let mut leadership = self.leadership.subscribe();
         let now = *leadership.borrow();

@@ -107,7 +107,8 @@ impl Node {
 impl Inner {
     /// Confirms this node's leadership. Returns the index that a reader must have applied, and the confirmed term.
     pub async fn confirm_leadership(&self, lease: bool) -> Result<(u64, u64), RaftReadError> {
-        // If nothing commits, heartbeats alone would confirm a state whose leases have expired.
+        // Refuse reads while no entries commit. Heartbeats could still confirm the leadership, but the state would show
+        // leases that have really expired.
         if self.is_stalled.load(Ordering::Relaxed) {
             return Err(RaftReadError::NoQuorum);
         }

@@ -28,11 +28,12 @@ use tokio::time::Instant;
 /// The first cluster version whose programs can read the peers' batch counts from the log.
 const RECORDED_SINCE: u32 = 5;
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// A node is behind if it has not applied an entry that a peer had applied this long ago.
+/// A node counts as lagging if it has still not applied an entry that a peer had applied this long ago.
 const BEHIND_AFTER: Duration = Duration::from_secs(10);
-/// A peer's condition is forgotten if it has not been repeated for this long.
+/// A peer's reported problem (lagging, wiped or restored) is forgotten if it is not reported again within this time.
 const CONDITION_TTL: Duration = Duration::from_secs(10);
-/// Recorded as a node's own batch count while it recovers, so that a restart does not end the recovery.
+/// A sentinel that a node stores as its own synced-batch count while it recovers from a restored disk, so that a
+/// restart does not end the recovery.
 const RECOVERING: u64 = u64::MAX;
 
 pub(crate) struct Recovery {
@@ -48,19 +49,21 @@ pub(crate) struct Recovery {
 
 struct State {
     phase: Phase,
-    /// The peers whose remembered batch count for this node has been checked since the start.
+    /// The peers that have told this node, since it started, how many synced batches they remember for its log.
     checked: BTreeSet<u64>,
     /// Each peer's number of synced batches.
     batches: BTreeMap<u64, u64>,
     conditions: BTreeMap<u64, (NodeCondition, Instant)>,
-    /// A log index that a peer had applied before this node, and when the peer reported it. Detects that this node lags.
+    /// A log index that a peer had applied before this node, and when the peer reported it. Used to detect that this
+    /// node lags.
     target: Option<(u64, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Phase {
     Normal,
-    /// The disk was restored, and no confirmed leader is known yet.
+    /// The disk was restored from a backup, and no quorum-confirmed leader is known yet. The node neither votes nor
+    /// follows.
     Fenced,
     CatchingUp(Floor),
     /// The recovery is complete. Peers that were offline may still remember a batch count from before the restore.
@@ -93,8 +96,8 @@ impl Recovery {
         }
     }
 
-    /// Compares this node's batch count with the one that `peer` remembers, once per start. Returns whether the check
-    /// is done.
+    /// Checks whether this node's disk was restored, by comparing its count of synced log batches with the count that
+    /// `peer` remembers. Runs once per peer after each start. Returns whether the check is done.
     pub async fn check_with(&self, peer: u64) -> bool {
         if !self.is_checked(peer) {
             self.exchange(peer, false).await;
@@ -116,7 +119,8 @@ impl Recovery {
         }
     }
 
-    /// Returns the nodes, including this one, that respond but do not count as voters.
+    /// Returns the nodes, possibly including this one, that are reachable but do not count as voters because they are
+    /// behind or their disk was wiped or restored.
     pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
         let state = lock(&self.state);
         let recent = state.conditions.iter().filter(|(_, (_, at))| at.elapsed() < CONDITION_TTL);
@@ -124,20 +128,20 @@ impl Recovery {
         recent.map(|(node, (condition, _))| (*node, *condition)).chain(own).collect()
     }
 
-    /// Records that a member called with another disk than the one it joined with.
+    /// Records that a member's disk was wiped: its message carried a different disk id than the one it joined with.
     pub fn mark_wiped(&self, peer: u64) {
         lock(&self.state).conditions.insert(peer, (NodeCondition::Wiped, Instant::now()));
     }
 
-    /// Responds to a peer's message.
+    /// Processes a peer's [`Progress`] message, and returns this node's own.
     pub async fn respond(&self, node: &Inner, peer: u64, request: &Progress) -> Progress {
         self.receive(peer, request);
         let floor = if request.wants_floor { confirmed_floor(node).await } else { None };
         Progress { floor, ..self.message(peer) }
     }
 
-    /// Sends this node's progress to a peer. Returns the peer's [`Floor`] if it was requested and the peer is the
-    /// leader.
+    /// Exchanges [`Progress`] messages with a peer. Returns the peer's vote and last log id if they were requested and
+    /// the peer is the leader.
     async fn exchange(&self, peer: u64, wants_floor: bool) -> Option<Floor> {
         let request = rpc::encode_progress(&Progress { wants_floor, ..self.message(peer) }).ok()?;
         match self.peers.call(peer, lane::PROGRESS, request.into(), self.election_max * 2).await {
@@ -201,10 +205,11 @@ impl Recovery {
             .then_some(NodeCondition::Behind)
     }
 
-    /// Ends the recovery once this node's disk has the vote and the log entries that `floor` requires.
+    /// Ends the recovery once this node's disk has caught up with the leader's vote and last log id, given in `floor`.
     async fn finish(&self, floor: Floor) {
         let has_vote = self.log.vote().is_some_and(|vote| vote.leader_id >= floor.vote.leader_id);
-        // Before the restore, the node may have promised a leader not to vote for this long.
+        // Wait one election timeout: before the restore, this node may have promised a leader not to vote for that
+        // long.
         let is_free = self.started.elapsed() >= self.election_max;
         if has_vote
             && is_free
@@ -229,7 +234,8 @@ impl Recovery {
     }
 }
 
-/// Exchanges progress with all peers, and drives a recovery.
+/// Periodically exchanges synced-batch counts with all peers, and advances this node's recovery if its disk was
+/// restored.
 pub(crate) async fn run(node: Arc<Inner>) {
     let recovery = &node.recovery;
     while node.raft.metrics().borrow_watched().running_state.is_ok() {
@@ -242,8 +248,8 @@ pub(crate) async fn run(node: Arc<Inner>) {
         let floors = join_all(peers.map(|peer| recovery.exchange(peer, wants_floor))).await;
         match phase {
             Phase::Fenced => {
-                // This node can be the leader here only if the peer that remembers its count was offline during the
-                // election.
+                // If no peer is the leader, this node may be. That happens only if the peer that could reveal the
+                // restored disk was offline during the election.
                 let floor = match floors.into_iter().flatten().next() {
                     None => confirmed_floor(&node).await,
                     found => found,
@@ -258,8 +264,8 @@ pub(crate) async fn run(node: Arc<Inner>) {
     }
 }
 
-/// Returns the other members. A node without a quorum also includes the peers in its settings: its membership may be
-/// outdated, and this is how the others detect that it was wiped.
+/// Returns the ids of the other members. Without a quorum, the result also includes the configured nodes: this node's
+/// membership may be outdated, and contacting them lets them detect that its disk was wiped.
 fn peers_of(node: &Inner) -> BTreeSet<u64> {
     let metrics = node.raft.metrics();
     let members = metrics.borrow_watched().membership_config.clone();

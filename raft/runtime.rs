@@ -17,7 +17,8 @@ tokio::task_local! {
     static SEED: Cell<u64>;
 }
 
-/// Increments of two separate sequences: one for a task's own numbers, and one for its children's seeds.
+/// Step sizes of two separate pseudo-random sequences: one for a task's own numbers, and one for the seeds of its child
+/// tasks.
 const OWN_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 const CHILD_STEP: u64 = 0x6A09_E667_F3BC_C909;
 

@@ -77,7 +77,7 @@ impl PeerService {
         Err(ServiceError(format!("node {from} sent a message as node {}", vote.leader_id.node_id)))
     }
 
-    /// Refuses to take part in an election with a disk that may have been restored.
+    /// Fails if this node's disk may have been restored from a backup, in which case the node must not vote.
     async fn ensure_may_vote(&self, from: u64) -> Result<(), ServiceError> {
         let recovery = &self.node.recovery;
         match recovery.check_with(from).await && recovery.may_vote() {
@@ -240,8 +240,9 @@ impl Service for PeerService {
                 }
             }
         };
-        // The two directions end together. openraft ends the responses at the first rejection, which stops reading. If
-        // the requests end first, the remaining responses are sent unless the sender is gone.
+        // Read requests and write responses until either side ends. openraft ends the response stream at its first
+        // rejection, and reading then stops too. If the requests end first, the remaining responses are sent unless the
+        // sender is gone.
         let mut feed = std::pin::pin!(feed);
         let mut response = std::pin::pin!(response);
         tokio::select! {

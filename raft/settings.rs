@@ -87,8 +87,8 @@ impl RaftSettings {
         }
     }
 
-    /// Returns the owner recorded in this node's logs. It uses the cluster's name, as an empty disk lacks the cluster
-    /// id.
+    /// Returns the owner tag that marks this node's log files. The tag is derived from the cluster's name, because a
+    /// node with an empty disk does not know the cluster id.
     pub fn owner(&self) -> Owner {
         let hash = Hash::of(self.cluster.as_bytes()).0;
         let mut cluster = [0; 8];
@@ -107,13 +107,16 @@ impl RaftSettings {
             election_timeout_max: max,
             // A returning node must not depose a working leader.
             enable_pre_vote: Some(true),
-            // A restarted leader must be elected again, because `LogTime` needs a new anchor.
+            // A restarted leader must be elected again, because it needs a new starting point from which to count
+            // `LogTime`.
             enable_leader_restore: Some(false),
-            // Safe only because `recovery` keeps a node with a restored disk from voting.
+            // Accept that a follower's log may shrink. This is safe only because the `recovery` module keeps a node
+            // with a restored disk from voting.
             allow_log_reversion: Some(true),
             // Disabled at startup; `tasks::enable_elections` enables it after a delay.
             enable_elect: false,
-            // A one-way link must not keep voters following a leader that has no quorum.
+            // A leader that can send but not receive has no quorum, and its heartbeats must not keep the voters
+            // following it.
             quorum_loss_probe_interval: Some(2 * max),
             // With openraft's default of 200 ms, no snapshot would complete over a 150 ms round trip.
             install_snapshot_timeout: timing.snapshot_within().0,
@@ -131,8 +134,8 @@ impl RaftSettings {
     }
 }
 
-/// Returns the retry delays for replication to an unreachable peer: 200 ms to 2 s for `wan`. They scale with the
-/// heartbeat, so that a recovered link is used within about four heartbeats.
+/// Returns the retry delays for replication to an unreachable peer: 200 ms to 2 s in the `wan` timing profile. The
+/// delays scale with the heartbeat, so that a recovered link is used within about four heartbeats.
 fn backoff(heartbeat_ms: u64) -> String {
     [4, 8, 16, 40].map(|tenths| format!("{}ms", (heartbeat_ms * tenths / 10).max(10))).join(" ")
 }

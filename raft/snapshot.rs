@@ -43,7 +43,7 @@ impl Snapshots {
         self.disk.display_path(&self.dir)
     }
 
-    /// Returns the newest snapshot that `read` can decode, skipping damaged files.
+    /// Returns the newest snapshot that the `read` function can decode, skipping damaged files.
     pub(crate) fn newest<T>(
         &self,
         read: impl Fn(&[u8]) -> Result<T, RaftCodecError>,
@@ -81,7 +81,7 @@ impl Snapshots {
         if old > 0 { self.disk.sync_dir(&self.dir) } else { Ok(()) }
     }
 
-    /// Describes the space shortage that prevents writing a snapshot of this size.
+    /// Returns the `NoSpace` error details for a snapshot of this size that does not fit on the disk.
     pub(crate) fn no_space(&self, bytes: usize) -> NoSpace {
         let free = self.disk.free_bytes(&self.dir).ok();
         NoSpace { path: self.display_path(), needed: bytes as u64, free }

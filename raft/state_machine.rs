@@ -145,7 +145,8 @@ pub(crate) struct StateMachineConfig {
 }
 
 impl StateMachine {
-    /// Resumes from the newest state that is consistent with the log: the state store's, else a snapshot's, else empty.
+    /// Restores the newest state that is consistent with the Raft log. Tries the state store first, then a snapshot,
+    /// and otherwise starts empty.
     pub(crate) fn open(config: StateMachineConfig, log: &LogStore) -> Result<Self, RaftStartError> {
         let StateMachineConfig { stored, snapshots, .. } = config;
         let stored = stored.unwrap_or_else(|error| {
@@ -218,7 +219,7 @@ impl StateMachine {
         &self.0
     }
 
-    /// Returns the gate that the log must pass before it purges entries.
+    /// Returns the check that must pass before the Raft log purges entries.
     pub(crate) fn gate(&self) -> Arc<dyn PurgeGate> {
         self.0.clone()
     }
@@ -290,7 +291,8 @@ impl Inner {
         })
     }
 
-    /// Updates the audit log with the audit start and entries of a state machine that came from disk or from a peer.
+    /// Copies the audit entries of a state machine that was loaded from disk or received from a peer into the audit
+    /// log, and tells the log which older entries are pruned.
     fn import_audit_entries(&self, machine: &Machine) {
         self.audit.mark_pruned_through(machine.audit_start().end.seq);
         self.audit.put(machine.audit().values().cloned());
@@ -338,7 +340,8 @@ impl Inner {
             && (!self.has_anchor_for(entry) || log_time_jumped(machine, entry))
         {
             let mut base = machine.now().log;
-            // Read the clock after taking the base: `LogTime` may fall behind real time, but must not run ahead.
+            // Read the boot clock only after `base`, because `LogTime` may fall behind real time but must not run ahead
+            // of it.
             let at = self.clock.boot();
             if matches!(entry.payload, EntryPayload::Blank)
                 && let Some(timing) = machine.timing()
@@ -357,7 +360,7 @@ impl Inner {
         Ok(answer)
     }
 
-    /// Returns whether the current anchor belongs to the leadership that appended `entry`.
+    /// Returns whether the current `LogTime` anchor was set by the same leadership that appended `entry`.
     fn has_anchor_for(&self, entry: &LogEntry) -> bool {
         self.anchor.borrow().is_some_and(|anchor| anchor.leader == entry.log_id.leader_id)
     }
@@ -411,7 +414,8 @@ impl Inner {
 pub struct StateHasher<'a>(&'a mut Vec<u8>);
 
 impl<'a> StateHasher<'a> {
-    /// Starts the link that follows `hash`. The `space` buffer is cleared, and its allocation is reused.
+    /// Starts hashing the entry at `index`, chained to the previous `hash`. `space` is a scratch buffer, which is
+    /// cleared and reused.
     pub fn after(hash: Hash, index: u64, space: &'a mut Vec<u8>) -> Self {
         space.clear();
         space.extend_from_slice(&hash.0);
@@ -449,8 +453,8 @@ fn put_sized(
     Ok(())
 }
 
-/// Returns whether a state machine applied up to `stored` can continue with the log, and is not older than the
-/// snapshot.
+/// Returns whether a state machine that has applied entries up to `stored` can resume from this log and is not older
+/// than the snapshot.
 fn can_resume_from(log: &LogStore, snapshot: Option<LogId>, stored: Option<LogId>) -> bool {
     let (end, _) = log.last_and_purged();
     let is_there = |id: LogId| Some(id) == snapshot || log.log_id(id.index) == Some(id);
@@ -544,7 +548,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 impl Inner {
-    /// Returns the space shortage while a snapshot cannot be written.
+    /// Returns the path and the needed and free bytes while a full disk prevents writing a snapshot.
     pub fn no_space(&self) -> Option<NoSpace> {
         self.space.borrow().shortage.clone()
     }
@@ -590,7 +594,7 @@ impl Inner {
         self.write_snapshot_when_space_allows(last, &bytes).await?;
         self.durable_snapshot_end.fetch_max(last.map_or(0, |id| id.index + 1), Ordering::AcqRel);
         let mut current = lock(&self.current_snapshot);
-        // A build that finishes after an install must not replace the newer snapshot.
+        // A locally built snapshot may finish after a newer one from the leader was installed, and must not replace it.
         if current.as_ref().is_none_or(|(held, _)| held.last_log_id <= meta.last_log_id) {
             *current = Some((meta, bytes));
         }

@@ -27,7 +27,7 @@ pub enum StateStoreError {
     /// A record does not decode.
     #[error("cannot decode the state store")]
     Codec(#[from] RaftCodecError),
-    /// The directory could not be moved aside.
+    /// The store's directory could not be renamed to make room for a new store.
     #[error("cannot move {path} aside")]
     Aside { path: PathBuf, source: std::io::Error },
 }
@@ -191,12 +191,14 @@ fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
     sled::Config::new().path(dir).cache_capacity(16 << 20).open()
 }
 
-/// Frees the memory that sled has replaced. sled leaves that to `crossbeam`'s epoch collector, which frees some garbage
-/// only on every 128th batch. Two minutes of thousands of changes per second would accumulate hundreds of megabytes.
+/// Frees the memory of values that sled has overwritten. sled leaves that work to `crossbeam`'s epoch-based garbage
+/// collector, which runs only on every 128th batch. Without this function, two minutes of thousands of changes per
+/// second would accumulate hundreds of megabytes.
 fn free_replaced_memory(changes: usize) {
-    /// One flush frees at most 8 bags of 64 objects, and each change replaces a few objects.
+    /// How many changes one garbage collector flush cleans up after. A flush frees at most 8 groups of 64 objects, and
+    /// each change discards a few objects.
     const CHANGES_PER_FLUSH: usize = 64;
-    /// An object that is replaced now can be freed two epochs later.
+    /// Minimum number of flushes: `crossbeam` frees a discarded object only after its epoch has advanced twice.
     const EPOCHS: usize = 3;
     for _ in 0..EPOCHS + changes / CHANGES_PER_FLUSH {
         crossbeam_epoch::pin().flush();

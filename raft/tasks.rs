@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How often `LogTime` is advanced while something can expire.
+/// How often the leader advances `LogTime` while a lease, approval or anything else can expire.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often missing audit entries are requested again.
 const AUDIT_FETCH_INTERVAL: Duration = Duration::from_secs(10);
@@ -41,18 +41,19 @@ pub(crate) fn start(node: &Arc<Inner>) {
     spawn("raft elections", Box::pin(enable_elections(node.clone())));
 }
 
-/// Lets this node campaign only after two maximum election timeouts.
+/// Lets this node start elections only after two maximum election timeouts.
 ///
-/// A node that has just started leaves an ongoing election to the last leader's followers, which wait for one maximum
-/// election timeout and then campaign at a random time within the next. Two winners in one term take half a second
-/// longer than one, during which leases keep running. Meanwhile the node still votes, and is elected on request: when a
-/// cluster is initialized or leadership is transferred to it.
+/// A node that has just started leaves an ongoing election to the last leader's followers. They wait for one maximum
+/// election timeout and then campaign at a random time within the next. A competing candidate could produce two winners
+/// in one term, which prolongs the election by half a second while leases keep running out. During the delay this node
+/// still votes, and can still become leader when a cluster is initialized or leadership is transferred to it.
 async fn enable_elections(node: Arc<Inner>) {
     tokio::time::sleep(2 * node.timing.election_max.to_duration()).await;
     node.raft.runtime_config().elect(true);
 }
 
-/// Publishes [`Leadership`], which combines openraft's view of the leader with whether this node has an anchor for it.
+/// Publishes [`Leadership`], which combines openraft's view of the leader with whether this node is ready to timestamp
+/// entries as that leader.
 async fn publish_leadership(node: Arc<Inner>) {
     let mut metrics = node.raft.server_metrics();
     let mut anchors = node.anchor.clone();
@@ -90,7 +91,7 @@ async fn publish_leadership(node: Arc<Inner>) {
 /// measure `LogTime`, its wall clock is wrong, or its disk is full.
 async fn tick(node: Arc<Inner>) {
     let mut meter = RateMeter::default();
-    // Half of the clock rate error that the protocol tolerates, in parts per million.
+    // The limit is half of the clock rate error that the lease protocol tolerates, in parts per million.
     let tolerated = i64::from(node.timing.rate_error_permille) * 1000 / 2;
     loop {
         tokio::time::sleep(TICK_INTERVAL).await;
@@ -143,11 +144,11 @@ async fn save_state(node: Arc<Inner>) {
     }
 }
 
-/// Tracks since when this node has had no quorum. A leader judges by acknowledgements and commits, and a follower by
-/// the leader's appends.
+/// Tracks since when this node has had no quorum. A leader has a quorum while it receives acknowledgements and its
+/// entries commit. A follower has a quorum while it receives the leader's appends.
 async fn watch_quorum(node: Arc<Inner>) {
     let election_max = node.timing.election_max.to_duration();
-    // While later entries are uncommitted: the commit index, and since when it has not advanced.
+    // While the log has uncommitted entries, this holds the commit index and the time since which it has not advanced.
     let mut waiting = None;
     loop {
         tokio::time::sleep(node.timing.heartbeat.to_duration()).await;
@@ -199,7 +200,7 @@ impl Inner {
     }
 }
 
-/// Fetches from peers the audit entries that a snapshot covered only by their hash, and removes pruned entries.
+/// Fetches from peers the audit entries that this node skipped by installing a snapshot, and removes pruned entries.
 async fn maintain_audit_log(node: Arc<Inner>) {
     loop {
         let gap = node.machine.inner().audit_gap.notified();

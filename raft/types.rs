@@ -72,7 +72,8 @@ impl fmt::Display for Member {
     }
 }
 
-/// The payload of a log entry: the core's entry and its bytes, encoded once for the disk and all peers.
+/// The payload of a Raft log entry: the decoded [`Entry`] and its bytes, which are encoded once for the disk and all
+/// peers.
 #[derive(Clone)]
 pub struct Payload {
     entry: Arc<Entry>,

@@ -5,8 +5,9 @@
 //! another node could become leader and write while the old leader still serves reads that miss those writes. So the
 //! promise starts again when the node starts.
 //!
-//! It delays no election needlessly. A node with an empty disk, or that was itself the leader, has promised nothing. A
-//! leadership transfer releases the promise. If all nodes restart, none campaigns before it expires ([`crate::tasks`]).
+//! The promise delays no election needlessly. A node with an empty disk, or that was itself the leader, has promised
+//! nothing. A leadership transfer releases the promise. If all nodes restart, none campaigns before the promise expires
+//! ([`crate::tasks`]).
 
 use crate::codec::rpc::RequestVote;
 use crate::types::Vote;
@@ -20,7 +21,7 @@ pub(crate) struct VotePromise {
 }
 
 impl VotePromise {
-    /// Returns the promise of a node that starts now with `vote` on its disk.
+    /// Returns the period during which a node that starts now must not vote, given the last `vote` saved on its disk.
     pub fn at_start(node: u64, vote: Option<Vote>, timing: &Timing) -> Self {
         let follows = vote.is_some_and(|vote| vote.committed && vote.leader_id.node_id != node);
         Self { until: follows.then(|| Instant::now() + timing.election_max.to_duration()) }

@@ -12,7 +12,7 @@ pub enum FrameKind {
     Record = 2,
     /// A complete snapshot.
     Snapshot = 3,
-    /// The applied state that the state store keeps next to the records.
+    /// The state machine's log position and hash, which the state store keeps next to the records.
     StoreMeta = 4,
     /// An entry in the audit log.
     Audit = 5,
@@ -26,7 +26,8 @@ pub enum FrameKind {
     LogCommitted = 20,
     /// Log record: the id of the disk.
     LogDisk = 21,
-    /// Log record: the number of batches that a node's log is known to have synced.
+    /// Log record: how many write batches another node's Raft log is known to have synced. Used to detect a restored
+    /// disk.
     LogPeer = 22,
     AppendRequest = 32,
     AppendResponse = 33,
@@ -46,7 +47,7 @@ pub enum FrameKind {
     /// An opaque request forwarded to the leader's control layer.
     Forward = 44,
     ForwardResponse = 45,
-    /// A node's disk progress, used as both request and response.
+    /// A node's count of synced log batches, exchanged to detect a restored disk. Used as both request and response.
     Progress = 46,
 }
 
@@ -123,7 +124,7 @@ pub(crate) fn frame(
     version: u16,
     write: impl FnOnce(&mut Vec<u8>) -> Result<(), RaftCodecError>,
 ) -> Result<Vec<u8>, RaftCodecError> {
-    let mut out = Vec::with_capacity(256); // Enough for a renewal's entry or record.
+    let mut out = Vec::with_capacity(256); // The capacity is enough for the log entry or the record of a lease renewal, so those need no reallocation.
     put_frame(&mut out, kind, version, write)?;
     Ok(out)
 }

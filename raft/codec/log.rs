@@ -30,7 +30,8 @@ pub enum LogRecord {
     /// The last entry known to be committed.
     Committed(Option<LogId>),
     Disk(DiskId),
-    /// The number of batches that a node's log is known to have synced.
+    /// How many write batches a node's Raft log is known to have synced. A node that restarts with fewer has a restored
+    /// disk.
     Peer {
         node: u64,
         batches: u64,
@@ -135,7 +136,7 @@ pub(crate) fn get_vote(fields: &mut FieldReader<'_>) -> Result<Vote, RaftCodecEr
     Ok(if fields.flag("vote")? { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
-/// Flag in a membership's node count: each node is followed by its disk id.
+/// A bit that is set in a membership's encoded node count if each encoded node is followed by its disk id.
 const WITH_DISKS: u32 = 1 << 31;
 
 pub(crate) fn put_membership(

@@ -35,7 +35,7 @@ tags! {
 }
 
 pub fn encode<'a>(record: impl Into<RecordRef<'a>>) -> Result<Vec<u8>, RaftCodecError> {
-    let mut out = Vec::with_capacity(256); // Enough for a session record.
+    let mut out = Vec::with_capacity(256); // The capacity is enough for a session record, so encoding one needs no reallocation.
     put_record(&mut out, record.into())?;
     Ok(out)
 }

@@ -39,11 +39,13 @@ pub(crate) struct Chunk {
 pub(crate) enum ChunkReply {
     /// The sender should continue from this offset.
     Next(u64),
-    /// The snapshot is installed, or the receiver knows a newer leader. The vote shows which.
+    /// The transfer is over: the snapshot is installed, or the receiver knows a newer leader. The receiver's vote tells
+    /// the two cases apart.
     Done(Vote),
 }
 
-/// The index that a follower must have applied before it serves a read, and the term in which it was confirmed.
+/// The log index that a follower must have applied before it serves a read, and the term in which the leader confirmed
+/// that index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadFrom {
     pub index: u64,
@@ -53,18 +55,20 @@ pub(crate) struct ReadFrom {
 /// The message with which nodes detect a restored disk ([`crate::recovery`]).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Progress {
-    /// The number of batches that the sender's log has synced. `None` until it knows that its disk was not restored.
+    /// The number of write batches that the sender's Raft log has synced. `None` until the sender knows that its disk
+    /// was not restored from a backup.
     pub own_batches: Option<u64>,
-    /// The number of batches that the receiver's log has synced, as the sender remembers it.
+    /// The number of write batches that the receiver's Raft log has synced, as the sender remembers it.
     pub peer_batches: u64,
     pub applied: u64,
     pub condition: Option<NodeCondition>,
-    /// Set by a restored node to ask for the leader's [`Floor`].
+    /// Set by a node with a restored disk to ask for the leader's vote and last log id ([`CatchUpTarget`]).
     pub wants_floor: bool,
     pub floor: Option<Floor>,
 }
 
-/// The vote and the last entry of a confirmed leader, which a restored node needs before it votes again.
+/// The vote and last log id of a leader that a quorum has confirmed. A node with a restored disk must reach both before
+/// it votes again.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Floor {
     pub vote: Vote,

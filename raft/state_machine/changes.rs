@@ -17,8 +17,8 @@ pub struct ChangedRecords {
     pub keys: BTreeSet<RecordKey>,
 }
 
-/// One subscriber's pending changes. If taken inside [`Node::with_machine`], they are exactly the changes since the
-/// previous such call.
+/// One subscriber's pending record changes. If [`ChangeFeed::take`] is always called inside [`Node::with_machine`], it
+/// returns exactly the changes between the two states that the caller saw.
 #[derive(Debug)]
 pub struct ChangeFeed(Arc<Mutex<ChangedRecords>>);
 

@@ -58,7 +58,7 @@ async fn pruning_removes_whole_segments_and_later_entries_survive_a_restart() {
 async fn pruned_entries_are_not_reported_as_missing() {
     let all = entries(300);
     let log = open(&SimDisk::new());
-    log.put(all[250..].to_vec()); // As if they came with a snapshot.
+    log.put(all[250..].to_vec()); // Add only the newest entries, as installing a snapshot would.
     assert_eq!(log.missing(300), Some(1..251));
     log.mark_pruned_through(100);
     assert_eq!(log.missing(300), Some(101..251));

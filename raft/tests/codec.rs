@@ -154,7 +154,8 @@ fn both_released_spellings_of_renamed_commands_are_read() {
     }
 }
 
-/// Refusals are forwarded as JSON, stored with a request, and hashed into the audit chain as text.
+/// A refusal's encodings must stay stable: it is forwarded as JSON, stored in binary with its request, and hashed into
+/// the audit chain as text.
 #[test]
 fn refusals_keep_their_json_bytes_and_text() {
     let mut kinds = BTreeSet::new();
@@ -165,7 +166,7 @@ fn refusals_keep_their_json_bytes_and_text() {
         assert_eq!(format!("{json}\t{}\t{}\t{refusal}", hex(&bytes), refusal.kind()), line);
         kinds.insert(bytes[0]);
     }
-    // The first byte is the variant's number; the one after the last must not decode.
+    // The first byte is the variant's number. The first unused number must fail to decode.
     let count = u8::try_from(kinds.len()).expect("few");
     assert!(kinds.into_iter().eq(0..count));
     let next =

@@ -45,7 +45,7 @@ async fn first_append_starts_at_the_voters_reported_log_end() {
     record_vote(&next, 9, true, id(1, 97));
     let missing = vec![id(1, 98), id(1, 99), id(9, 100)];
     for _ in 0..2 {
-        // The result is repeatable, so that a lost append can be retried.
+        // A second call returns the same request, so that a lost append can be retried.
         assert_eq!(rewritten_probe(&next, 50), Some((Some(id(1, 97)), missing.clone())));
     }
     assert_eq!(rewritten_probe(&next, 98), None);
@@ -56,7 +56,8 @@ async fn lagging_follower_is_probed_and_gets_a_bounded_batch() {
     let next = leading(1000).await;
     let end = id(1, 10);
     record_vote(&next, 9, true, end);
-    // Not replaced: the response would be below the index that openraft probed.
+    // A probe beyond the follower's last entry is not replaced, because the response would then be below the index that
+    // openraft probed.
     assert_eq!(rewritten_probe(&next, 500), None);
     next.record_conflict(FOLLOWER, id(1, 500));
     let (prev, entries) = rewritten_probe(&next, 8).expect("is below its end");

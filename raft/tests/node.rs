@@ -396,7 +396,8 @@ async fn acknowledged_entries_survive_power_loss_on_all_nodes() {
     }
 }
 
-/// The last leader's followers campaign first. If all nodes restarted, one of them campaigns after the delay.
+/// A restarted node delays its campaign, so the last leader's followers campaign first. If all nodes restarted, one of
+/// them campaigns after the delay.
 #[tokio::test(start_paused = true)]
 async fn restarted_node_lets_other_nodes_campaign_first() {
     let mut cluster = Cluster::initialized().await;
@@ -566,7 +567,7 @@ async fn returning_member_follows_a_leader_that_joined_meanwhile() {
     cluster.start(away, disk).await;
     let caught_up = cluster.node(away).wait_applied(last, Duration::from_secs(30)).await;
     caught_up.expect("catches up with the new leader");
-    // The returned node counts as a voter: the two remaining nodes form a quorum.
+    // The node that came back counts as a voter, so the two remaining nodes form a quorum.
     cluster.crash(first);
     cluster.propose(worker(), open_session(2)).await;
 }
@@ -644,7 +645,8 @@ async fn state_survives_a_restart_on_real_disks_and_sled() {
     for node in &nodes {
         node.wait_applied(last, Duration::from_secs(20)).await.expect("applies");
     }
-    // Sessions expire meanwhile, on a slow host all of them. Compare request records, which are kept for a day.
+    // Compare request records, which are kept for a day. Sessions cannot be compared, because on a slow host they may
+    // all expire during the test.
     let known = |machine: &Machine| {
         (1..=300).map(|number| machine.request(&request_key(number)).cloned()).collect::<Vec<_>>()
     };

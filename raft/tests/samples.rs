@@ -304,7 +304,7 @@ fn notify() -> Notify {
     Notify { drivers: BTreeMap::from([("pager".into(), driver)]), ladder: vec![level] }
 }
 
-/// Returns the restore steps that [`commands`] does not include.
+/// Returns the backup-restore commands that [`commands`] does not include, with their names.
 pub fn restores() -> Vec<(&'static str, Command)> {
     let records = vec![Record::Preference(vec![west()])];
     vec![

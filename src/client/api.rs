@@ -37,7 +37,7 @@ pub struct Client<E = ApiError> {
     random: Arc<dyn Random>,
     attempt_timeout: Duration,
     hedge_after: Option<Duration>,
-    /// Index of the endpoint that last won a hedged read.
+    /// Index of the endpoint that responded first the last time that a read was sent to several endpoints.
     fastest_endpoint: Arc<AtomicUsize>,
     idempotency_key: Option<String>,
     changed: Arc<AtomicBool>,
@@ -111,7 +111,8 @@ impl<E: From<ApiError>> Client<E> {
         Self { endpoints: self.endpoints.iter().take(1).cloned().collect(), ..self.clone() }
     }
 
-    /// Returns a flag that is set once a change sent by this client or one of its clones has been accepted.
+    /// Returns a flag that is set once the cluster has accepted a modifying request from this client or one of its
+    /// clones.
     pub fn changed(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.changed)
     }
@@ -198,7 +199,7 @@ impl<E: From<ApiError>> Client<E> {
         }
     }
 
-    /// Sends a change with an idempotency key, so that it takes effect at most once.
+    /// Sends a modifying request with an idempotency key, so that it takes effect at most once.
     pub async fn change(
         &self,
         method: Method,

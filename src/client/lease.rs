@@ -50,7 +50,8 @@ pub enum LeaseError {
     TokenOverflow(Token),
 }
 
-/// A process that can hold an application scope for its region. Dropping it stops the renewals.
+/// A process that competes for the lease of an application scope on behalf of its region. Dropping this value stops the
+/// lease renewals.
 pub struct Candidate {
     shared: Arc<CandidateState>,
     client: Arc<SessionClient>,
@@ -68,7 +69,7 @@ pub struct Tenure {
 /// The reason why work must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// The scope is moving. The lease is renewed for up to 30 s while the work finishes.
+    /// The scope is moving to another holder. The lease is renewed for up to 30 s while the work finishes.
     Requested,
     /// The lease could not be renewed. The work must stop within [`Tenure::valid_for`].
     Expiring,
@@ -78,7 +79,7 @@ impl Candidate {
     /// Connects to the nodes at `endpoints`. The certificate names the service and its region.
     ///
     /// # Errors
-    /// The scope or the certificate is of the wrong kind.
+    /// The scope is not an application scope, or the certificate is not a service certificate.
     pub fn join(
         scope: ScopeId,
         endpoints: Vec<String>,
@@ -128,7 +129,7 @@ impl Candidate {
         Self { shared, client, _cancel_on_drop: tasks.clone().drop_guard(), tasks }
     }
 
-    /// Waits until this process holds the lease and the previous tenure is dropped. Cancel safe.
+    /// Waits until this process holds the lease and any [`Tenure`] from an earlier call has been dropped. Cancel safe.
     ///
     /// # Errors
     /// The cluster does not let this service hold the scope. An unreachable cluster is retried instead.
@@ -148,13 +149,14 @@ impl Candidate {
         }
     }
 
-    /// Reports a failure of the work in `status`, until [`Candidate::clear_failure`] is called or another process holds
-    /// the scope. If `keeps_failing` is set, the holder is degraded and the controller starts a failover.
+    /// Reports that the application's work failed. `cryptorun status` shows the failure until
+    /// [`Candidate::clear_failure`] is called or another process holds the scope. If `keeps_failing` is set, the holder
+    /// counts as degraded and the controller starts a failover.
     pub fn report_failure(&self, cause: String, keeps_failing: bool) {
         self.shared.set_failure(Some((cause, keeps_failing)));
     }
 
-    /// Withdraws the last failure.
+    /// Stops reporting the failure that was passed to [`Candidate::report_failure`].
     pub fn clear_failure(&self) {
         self.shared.set_failure(None);
     }
@@ -174,12 +176,13 @@ impl Candidate {
         (&self.client, &self.shared.state)
     }
 
-    /// Waits until the tenure is dropped, then releases the lease and ends the session.
+    /// Waits until the current [`Tenure`], if any, is dropped. Then releases the lease and ends the session.
     pub async fn leave(&self) {
         self.shared.wait_until_idle().await;
         let end_session = async {
             let scope = &self.shared.scope;
-            // Do not release a job's lease: it would be granted to this process again before the session ends.
+            // Do not release the lease of a scheduled job, because the cluster would grant it to this process again
+            // before the session ends.
             let held = self.shared.state.holds(scope).filter(|_| !self.shared.is_job());
             // Stop renewing first, or the renewal loop would replace the ended session with a new one.
             self.tasks.cancel();
@@ -195,12 +198,12 @@ impl Candidate {
 }
 
 impl Tenure {
-    /// Returns the token to send with every write. A later tenure in another process has a higher one.
+    /// Returns the fencing token to send with every write. Any process that holds the lease later gets a higher token.
     pub fn fencing_token(&self) -> i64 {
         self.fencing_token
     }
 
-    /// Returns the token in the form that `status` shows.
+    /// Returns the fencing token in the form that `cryptorun status` shows.
     pub fn token(&self) -> Token {
         self.token
     }
@@ -261,7 +264,8 @@ impl Drop for Tenure {
     }
 }
 
-/// Reports the result of each new directive, and hands over or releases the lease when directed to.
+/// Follows the controller's directives (instructions) for the scope: reports the result of each, and hands over or
+/// releases the lease when told to.
 async fn follow_directives(candidate: Arc<CandidateState>, client: Arc<SessionClient>) {
     let (scope, state) = (&candidate.scope, &candidate.state);
     let (mut changes, mut reported) = (ChangeWatcher::of(&candidate), None);
@@ -276,7 +280,8 @@ async fn follow_directives(candidate: Arc<CandidateState>, client: Arc<SessionCl
             (Some(Want::HandOver(order)), Some(token)) if order.token == token => {
                 client.hand_over(scope, order.promotion, token, order.end).await;
             }
-            // A directive with an older token is from before the grant.
+            // Release only if the directive names the held token. A directive with an older token was issued before
+            // this lease was granted.
             (Some(Want::Replica { token: known, .. }), Some(token)) if known == token => {
                 client.release(scope, token, Position::START, None).await;
             }

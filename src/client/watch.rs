@@ -14,9 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The clocks of a node and its client drift apart during a stream, so it is replaced after this time.
+/// An event stream is reopened after this time, because the node's and the client's clocks drift apart while it is
+/// open.
 const STREAM_LIFETIME: Duration = Duration::from_secs(60);
-/// Nodes send an event at least once a second.
+/// A stream that is silent for this long is considered dead. Nodes send an event at least once a second.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
@@ -83,7 +84,7 @@ impl HolderWatch {
         while let Ok(Some(Ok(event))) = tokio::time::timeout(EVENT_TIMEOUT, events.next()).await {
             let Ok(event) = serde_json::from_str::<LeaseEvent>(&event.data) else { break };
             let now = self.clock.boot();
-            // An event that waited in a buffer is older than its arrival.
+            // Estimate when the node sent the event, because the event may have waited in a buffer before it was read.
             let sent = now.min(opened + Duration::from_millis(event.elapsed_ms));
             let lease = event.valid.into_iter().find(|lease| lease.scope == self.scope);
             self.holder.send_replace(lease.map(|lease| Holder {

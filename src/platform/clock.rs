@@ -159,22 +159,23 @@ impl Clock for TokioClock {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RateMeter {
     from: Option<(BootTime, Duration)>,
-    /// Reading that replaces `from` when the window ends, so that the result covers between half a window and a full
-    /// window.
+    /// The reading that becomes the start of the measurement when the window ends, so that a measurement always covers
+    /// between half a window and a full window.
     middle: Option<(BootTime, Duration)>,
     last: Option<(BootTime, Duration)>,
 }
 
 impl RateMeter {
-    /// Minimum measurement period. Reading two clocks in a row takes a few microseconds at most, which is below 1 ppm
-    /// of 10 s.
+    /// Minimum measurement period. Reading two clocks in a row takes a few microseconds at most, which causes an error
+    /// below 1 ppm over 10 s.
     pub const SHORTEST: Duration = Duration::from_secs(10);
     pub const WINDOW: Duration = Duration::from_secs(300);
-    /// If boot time gains more than this on raw time between two readings, the host was suspended rather than slewed.
+    /// If boot time advances this much more than raw time between two readings, the host was suspended, and the
+    /// difference is not a rate error.
     const SUSPEND_THRESHOLD: Duration = Duration::from_millis(500);
 
     /// Takes a reading and returns how fast boot time runs, in ppm (negative if slow). Returns `None` until the
-    /// readings span [`Self::SHORTEST`].
+    /// readings span [`Self::MEASUREMENT_MIN`].
     pub fn observe(&mut self, clock: &dyn Clock) -> Option<i64> {
         let now = (clock.boot(), clock.raw());
         if let Some((boot, raw)) = self.last.replace(now)

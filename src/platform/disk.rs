@@ -32,7 +32,7 @@ pub enum SyncMode {
     #[default]
     FdataSync,
     /// Bypass the page cache (`O_DIRECT | O_DSYNC`), so that each write is durable when it returns. Offsets and lengths
-    /// must be multiples of [`BLOCK`].
+    /// must be multiples of [`BLOCK_BYTES`].
     Direct,
 }
 
@@ -54,7 +54,7 @@ pub enum OpenMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileInfo {
     pub bytes: u64,
-    /// Time of the last write, or the time given to [`Disk::set_modified`] since.
+    /// Time of the last write, unless [`Disk::set_modified`] has set another time since.
     pub modified: WallTime,
 }
 
@@ -112,12 +112,12 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     temporary.push(".new");
     let temporary = path.with_file_name(temporary);
     if disk.exists(&temporary)? {
-        disk.remove(&temporary)?; // Left by a crash.
+        disk.remove(&temporary)?; // A crash left this temporary file behind.
     }
     let mut file = disk.open(&temporary, OpenMode::Create)?;
     let written = file.write_at(bytes, 0).and_then(|()| file.sync_data());
     if let Err(error) = written.and_then(|()| disk.rename(&temporary, path)) {
-        let _ = disk.remove(&temporary); // Frees the space early.
+        let _ = disk.remove(&temporary); // Do not let the partial file use up disk space.
         return Err(error);
     }
     disk.sync_dir(path.parent().unwrap_or(Path::new("")))

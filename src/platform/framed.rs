@@ -54,7 +54,8 @@ impl Default for FramedTiming {
             dial: Duration::from_secs(3),
             ping: Duration::from_secs(1),
             idle_timeout: Duration::from_secs(5),
-            // Reconnects to a restarted peer within one heartbeat of the `wan` profile.
+            // With this backoff, a client reconnects to a restarted peer within one Raft heartbeat of the `wan` timing
+            // profile.
             retry: (Duration::from_millis(50), Duration::from_millis(1000)),
         }
     }

@@ -261,7 +261,8 @@ impl HttpsClient {
         deadline: Deadline,
     ) -> Result<PooledConnection, HttpError> {
         let tls = &self.tls;
-        // Read the generation before dialing, so that a concurrent reload at worst discards the connection early.
+        // Read the TLS credentials' reload count before dialing. If they are reloaded meanwhile, the worst result is
+        // that this connection is discarded early.
         let generation = *tls.store().changes().borrow();
         let within = CONNECT_TIMEOUT.min(deadline.at.saturating_duration_since(Instant::now()));
         let dialed = tls.dial(endpoint, within).await;
@@ -357,7 +358,8 @@ async fn send_on_connection(
             biased;
             response = &mut response => match response {
                 Ok(answer) => Ok((answer, Some(connection))),
-                // An unsent request only reports "canceled"; the connection has the real cause.
+                // For an unsent request hyper reports only "canceled", so take the real cause from the connection's
+                // error.
                 Err(failed) if failed.message().is_some() => {
                     drop(connection.sender);
                     Err((failed, connection.ended.await.ok().flatten()))

@@ -3,7 +3,7 @@
 //! Production code receives the real implementations, and tests and the simulator supply their own. Code that runs
 //! under the simulator must use these interfaces. The CLI and settings readers use the file system directly.
 
-// The accepting half of `tls` is used only by the listeners.
+// Without the `server` feature there are no listeners, so the server-side code in `tls` is unused.
 #![cfg_attr(not(feature = "server"), allow(dead_code))]
 
 mod addresses;

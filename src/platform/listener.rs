@@ -286,7 +286,8 @@ impl Acceptor {
                 tls.record_connection_limit(&accepted.peer, limits.connections_per_identity);
                 return;
             };
-            // Check after registering the connection, so that any later reload finds it in the registry.
+            // If the TLS credentials were reloaded during the handshake, verify the peer again. This check follows the
+            // registration, so that any later reload finds the connection in the registry.
             if tls.predates_reload(&accepted)
                 && !tls.is_still_trusted(&accepted.peer, &accepted.chain)
             {
@@ -312,7 +313,7 @@ impl Acceptor {
 async fn acquire_permit(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     match Arc::clone(semaphore).acquire_owned().await {
         Ok(permit) => permit,
-        // Our semaphores are never closed.
+        // Unreachable, because these semaphores are never closed.
         Err(_) => std::future::pending().await,
     }
 }

@@ -93,13 +93,13 @@ families! {
     Counter history_files_total = "cryptorun_history_files_total" ["group", "region", "outcome"];
     /// Repairs of stored data, by the part that was damaged.
     Counter repairs_total = "cryptorun_repairs_total" ["region", "scope", "part"];
-    /// 1 from a rejoin or a merge of forks until a copy's checks have passed.
+    /// 1 after a region rejoins or forks are merged, until the region's copy has passed its data checks.
     Gauge enhanced_alerting = "cryptorun_enhanced_alerting" ["tier", "group", "region"];
     /// 1 while a link's delivery delay is above its `lag_threshold_ms`.
     Gauge link_lagging = "cryptorun_link_lagging" ["tier", "region", "source"];
-    /// Duration of a service level's current breach; 0 while it is met.
+    /// Time since a service level objective was breached; 0 while the objective is met.
     Gauge slo_breach_seconds = "cryptorun_slo_breach_seconds" ["objective", "region"];
-    /// Duration of a service level's last finished breach.
+    /// Duration of the last finished breach of a service level objective.
     Gauge slo_recovery_seconds = "cryptorun_slo_recovery_seconds" ["objective", "region"];
     /// Promotion steps executed.
     Counter replication_plan_steps_total = "cryptorun_replication_plan_steps_total" ["tier", "from", "to"];
@@ -109,11 +109,11 @@ families! {
     Counter data_consistency_errors_total = "cryptorun_data_consistency_errors_total" ["check"];
     /// Records quarantined and hidden from readers.
     Counter quarantine_total = "cryptorun_quarantine_total" ["tier", "region", "kind"];
-    /// Health of a region from 0 to 1: the minimum of its inputs.
+    /// Health of a region from 0 to 1: the lowest of its heartbeat, network, disk, error and feed scores.
     Gauge region_health_score = "cryptorun_region_health_score" ["region"];
     /// Round-trip time between two regions over an open connection.
     Gauge cross_region_rtt_seconds = "cryptorun_cross_region_rtt_seconds" ["from", "to"];
-    /// Smallest offset of a region's clock that all other regions measure.
+    /// Offset of a region's clock: the smallest of the offsets that the other regions measure.
     Gauge clock_offset_seconds = "cryptorun_clock_offset_seconds" ["region"];
     /// Number of confirmed diagnoses, by class and severity.
     Gauge diagnoses = "cryptorun_diagnoses" ["class", "severity"];
@@ -123,11 +123,11 @@ families! {
     Gauge authority_epoch = "cryptorun_authority_epoch" ["tier", "group"];
     /// Time until a scope's lease expires unless it is renewed.
     Gauge lease_remaining_seconds = "cryptorun_lease_remaining_seconds" ["tier", "group"];
-    /// Time span of data that the primary is known to have had and a region is missing.
+    /// Seconds of data that a region is missing and that the primary is known to have had.
     Gauge behind_seconds = "cryptorun_behind_seconds" ["tier", "group", "region"];
     /// Age of a scope's oldest open review; 0 if there is none.
     Gauge review_age_seconds = "cryptorun_review_age_seconds" ["tier", "group"];
-    /// Approvals that an open request still needs.
+    /// Number of human approvals that an open request still needs.
     Gauge people_missing = "cryptorun_people_missing" ["tier", "group"];
     /// Notifications whose delivery is failing, by driver.
     Gauge calls_failing = "cryptorun_calls_failing" ["driver"];
@@ -145,7 +145,7 @@ families! {
     Gauge disk_size_bytes = "cryptorun_disk_size_bytes" [];
     /// Unix time at which this process's certificate expires, by identity class.
     Gauge certificate_expiry_seconds = "cryptorun_certificate_expiry_seconds" ["class"];
-    /// Unix time at which this process's certificate, first CA or first revocation list expires.
+    /// Unix time at which a credential expires: this process's certificate, or the earliest CA or revocation list.
     Gauge credential_expiry_seconds = "cryptorun_credential_expiry_seconds" ["kind"];
     /// 1 during the last 30 days before a credential expires, or the last third of a shorter lifetime.
     Gauge credential_renewal_due = "cryptorun_credential_renewal_due" ["kind"];
@@ -188,13 +188,13 @@ impl Metrics {
         });
     }
 
-    /// Drops the collectors, and with them everything that they captured.
+    /// Drops the callbacks registered with [`Self::on_render`], and with them everything that they captured.
     pub fn clear_collectors(&self) {
         let collectors = std::mem::take(&mut *lock(&self.collectors));
         drop(collectors);
     }
 
-    /// Runs the collectors and renders all metrics in the Prometheus text format.
+    /// Runs the callbacks registered with [`Self::on_render`], then renders all metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         for collect in lock(&self.collectors).iter() {
             collect(self);
@@ -253,7 +253,7 @@ impl<const N: usize> Counter<N> {
         });
     }
 
-    /// Raises the counter to a total that is counted elsewhere; a lower one is ignored.
+    /// Sets the counter to a total that is counted elsewhere. A total below the current value is ignored.
     pub fn record(&self, labels: [&str; N], total: u64) {
         self.0.with(labels, |cell| {
             cell.fetch_max(total, Ordering::Relaxed);

@@ -26,7 +26,7 @@ pub enum PemError {
     Damaged { path: PathBuf, why: String },
 }
 
-/// The reason why a file is not valid PEM. The text follows the file's name in a message.
+/// The reason why a file is not valid PEM. In an error message, its text is printed after the file's name.
 #[derive(Debug, thiserror::Error)]
 pub enum PemDefect {
     #[error("the first line of a block is damaged")]

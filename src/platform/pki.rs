@@ -205,13 +205,15 @@ impl Authority {
         write_new(folder, &[key, cert, ("crl.pem", &nothing, 0o644)])
     }
 
-    /// Adds the certificates in a file to the folder's `crl.pem`, and returns the length of the list.
+    /// Revokes the certificates in the file `cert` by adding them to the folder's `crl.pem`. Returns the total number
+    /// of revoked certificates.
     pub fn add_to_crl(&self, folder: &Path, cert: &Path) -> Result<usize, PkiError> {
         let serials = self.with_public_key(folder, |own| read_issued_serials(cert, own))?;
         self.update_crl(folder, &serials, CRL_LIFETIME)
     }
 
-    /// Signs the folder's `crl.pem` again with these serial numbers added, and returns the length of the list.
+    /// Adds these serial numbers to the folder's `crl.pem` and signs it again. Returns the total number of revoked
+    /// certificates.
     pub fn update_crl(
         &self,
         folder: &Path,
@@ -219,7 +221,8 @@ impl Authority {
         lifetime: Duration,
     ) -> Result<usize, PkiError> {
         let key = folder.join("ca.key");
-        // Two concurrent updates would each write the list without the other's certificate.
+        // Lock the CA's key file. Otherwise two concurrent updates would each write the revocation list without the
+        // other's certificate.
         let lock = std::fs::File::open(&key).and_then(|file| file.lock().map(|()| file));
         let _lock = lock.map_err(|source| PkiError::File { path: key, source })?;
         let mut serials = self.revoked(folder)?;
@@ -404,7 +407,8 @@ fn generate_serial() -> Result<Vec<u8>, PkiError> {
     Ok(bytes.to_vec())
 }
 
-/// Returns the serial numbers of the non-CA certificates in a file that the key `own` signed.
+/// Returns the serial numbers of those non-CA certificates in the file that were signed by the CA whose public key is
+/// `own`.
 fn read_issued_serials(
     path: &Path,
     own: &SubjectPublicKeyInfo<'_>,
@@ -473,7 +477,7 @@ pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Resu
     };
     write(&mut created).inspect_err(|_| {
         for (path, _) in &created {
-            let _ = std::fs::remove_file(path); // The next attempt reports any file left behind.
+            let _ = std::fs::remove_file(path); // If this fails, the next attempt reports the file.
         }
     })
 }
@@ -482,7 +486,7 @@ pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Resu
 pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), PkiError> {
     let temporary = path.with_extension("new");
     let write = || {
-        drop(std::fs::remove_file(&temporary)); // A leftover file would keep its old mode.
+        drop(std::fs::remove_file(&temporary)); // A leftover file would keep its old permissions.
         let mut file =
             std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;

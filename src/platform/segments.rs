@@ -91,7 +91,8 @@ pub struct SegmentRecord {
 pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Like [`OnDurable`], but also receives the record's position.
 pub type OnDurableAt = Box<dyn FnOnce(io::Result<LogOffset>) + Send>;
-/// Hook that writes the owner's current state at the start of a segment. See [`Settings::at_segment_start`].
+/// Hook through which the component that uses the log writes its current state at the start of each segment. See
+/// [`Settings::at_segment_start`].
 pub type SegmentStartHook = Arc<dyn Fn(&mut BatchBuffer) + Send + Sync>;
 
 /// How much of the log is read when it is opened.
@@ -119,12 +120,12 @@ pub struct Settings {
     /// Size of a segment file, rounded up to 4 KiB. An oversized batch gets a larger file.
     pub segment_bytes: u64,
     pub sync: SyncMode,
-    /// Version of the owner's codec, stored with each record.
+    /// Version of the caller's record encoding, stored with each record.
     pub record_version: u8,
-    /// Called by the writer for every segment except the log's first. The records that it pushes precede the segment's
-    /// first appended records, so the owner may delete older segments once [`SegmentedLog::current_segment`] returns
-    /// the new one. The hook runs at write time, so its state may be newer than the records after it, but is never
-    /// older than those before it.
+    /// Called by the writer at the start of every segment except the log's first, so that the caller can write its
+    /// current state there. Once [`SegmentedLog::current_segment`] returns the new segment, the caller may delete older
+    /// segments. The hook runs at write time, so the state may be newer than the records after it, but is never older
+    /// than the records before it.
     pub at_segment_start: Option<SegmentStartHook>,
     pub replay: Replay,
 }
@@ -133,7 +134,8 @@ impl Settings {
     pub fn new(owner: Owner) -> Self {
         Self {
             owner,
-            // Holds half a day of control-plane decisions, or minutes at full load, and takes 0.1 s to zero.
+            // A segment of this size holds half a day of control-plane decisions, or minutes at full load, and takes
+            // 0.1 s to fill with zeros.
             segment_bytes: 64 << 20,
             sync: SyncMode::default(),
             record_version: 1,
@@ -235,7 +237,7 @@ impl SegmentedLog {
         self.shared().wait_for_capacity().await;
     }
 
-    /// Writes the queued records, seals the last batch and releases the directory lock. Later appends fail on every
+    /// Writes the queued records and a final empty batch, then releases the directory lock. Later appends fail on every
     /// clone of the handle.
     #[boxed]
     pub async fn close(&self) -> io::Result<()> {
@@ -249,7 +251,7 @@ impl SegmentedLog {
         self.shared().failed().await
     }
 
-    /// Returns the current lack of space for the next segment, if any. The rest of the current segment is still
+    /// Returns the details if the disk has no room for the next segment. The rest of the current segment is still
     /// writable, so callers should reserve it for urgent records.
     pub fn no_space(&self) -> Option<NoSpace> {
         self.watch_no_space().borrow().clone()
@@ -301,7 +303,8 @@ impl SegmentedLog {
         self.shared().view().end
     }
 
-    /// Returns the number of batches that this log has ever synced. No crash lowers it.
+    /// Returns the number of write batches that this log has ever synced. The count never decreases, even after a
+    /// crash.
     pub fn synced_batches(&self) -> u64 {
         self.shared().view().next_batch
     }

@@ -130,8 +130,8 @@ impl From<SettingsProblems> for SettingsError {
     }
 }
 
-/// Reads a secret, such as a token or a secret URL, from a one-line file. Longer files are rejected, so that a driver
-/// pointed at a private key, by mistake or on purpose, cannot leak it.
+/// Reads a secret, such as a token or a secret URL, from a one-line file. Longer files are rejected, so that a
+/// notification driver whose secret path points at a private key, by mistake or on purpose, cannot leak the key.
 pub fn read_secret(path: &str) -> Result<String, SecretError> {
     let text =
         std::fs::read_to_string(path).map_err(|e| SecretError::Unreadable(path.into(), e))?;
@@ -146,8 +146,8 @@ pub fn read_secret(path: &str) -> Result<String, SecretError> {
 struct ReaderState {
     file: String,
     problems: Vec<SettingsProblem>,
-    /// Every requested key path. The value is `true` if its children are read individually and must be checked for
-    /// unknown keys.
+    /// The path of every key that the program has asked for. The value is `true` if the key's children are read
+    /// individually and must be checked for unknown keys.
     requested: BTreeMap<String, bool>,
 }
 

@@ -3,7 +3,8 @@
 use sd_notify::NotifyState;
 use std::time::Duration;
 
-/// Watchdog interval while a process reopens its stores. Matches the units' `TimeoutStartSec`.
+/// The systemd watchdog interval while a process reopens its data stores. It matches `TimeoutStartSec` in the unit
+/// files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const PINGS_PER_INTERVAL: u32 = 4;
 

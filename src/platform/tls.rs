@@ -157,7 +157,8 @@ impl TlsStore {
         &self.refusals
     }
 
-    /// Returns a receiver of the reload count. Owners of open connections verify them again when it changes.
+    /// Returns a receiver of the number of credential reloads. When the number changes, code that holds open
+    /// connections verifies their peers again.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.generation.subscribe()
     }
@@ -183,7 +184,7 @@ impl TlsStore {
     /// Reloads the credential files. On error, the previous credentials stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         let mut attempt = lock(&self.attempt);
-        // Fingerprint the files first, so that a write during the read is detected next time.
+        // Record the files' sizes and times before reading them, so that a write during the read is detected next time.
         attempt.fingerprint = Fingerprint::of(&self.files);
         self.load_and_swap(&mut attempt)
     }
@@ -192,8 +193,8 @@ impl TlsStore {
     pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
         let mut attempt = lock(&self.attempt);
         let now = Fingerprint::of(&self.files);
-        // Always retry after a failure: a key is often written just after its certificate, and the fingerprint may not
-        // show the change.
+        // Always retry after a failed load: a key is often written just after its certificate, and the files' sizes and
+        // times may not show the change.
         if now == attempt.fingerprint && attempt.error.is_none() {
             return Ok(false);
         }
@@ -267,7 +268,7 @@ impl TlsStore {
         ClientTls { store: Arc::clone(self), expect, protocol, cached: ArcSwapOption::empty() }
     }
 
-    /// Returns whether the material that verified a peer is still the current material.
+    /// Returns whether the credentials with which a peer was verified are still the current ones.
     fn is_current_material(&self, verified_with: &Arc<Material>) -> bool {
         Arc::ptr_eq(verified_with, &self.current.load())
     }
@@ -289,7 +290,7 @@ pub struct ClientTls {
     cached: ArcSwapOption<CachedConfig<ClientConfig>>,
 }
 
-/// A cached rustls configuration and the material from which it was built.
+/// A cached rustls configuration and the credentials from which it was built.
 struct CachedConfig<C> {
     from: Arc<Material>,
     config: Arc<C>,

@@ -70,7 +70,8 @@ impl Transport for Https {
                     Ok(Event { name: event.name, data: event.data })
                 })
                 .boxed())),
-            // 410 means that the index is no longer retained. The body is the single event to resume from.
+            // Status 410 means that the server no longer has the events at the requested log index. The body is a
+            // single event from which the caller can resume.
             Err(HttpError::NotEvents { response, .. }) if response.status.as_u16() == 410 => {
                 let once = Event::parse(&String::from_utf8_lossy(&response.body));
                 Ok(Ok(futures_util::stream::iter(once.map(Ok)).boxed()))

@@ -1,4 +1,4 @@
-//! Resolves the outcome of a change that was sent but got no response.
+//! Finds out whether a modifying request took effect after it was sent but got no response.
 
 use super::transport::{Method, Reply, Request};
 use super::{ApiError, Client, EndpointOutcome, FailedEndpoint, decode_accepted};
@@ -7,7 +7,8 @@ use cryptorun_core::wire::{Accepted, Problem};
 use serde::Deserialize;
 use std::time::Duration;
 
-/// Number of passes over all endpoints. With the pauses between them, this outlasts an election in any profile.
+/// Number of passes over all endpoints. With the pauses between them, the passes outlast a leader election in every
+/// timing profile.
 const ROUNDS: u32 = 5;
 const ROUND_DELAY: Duration = Duration::from_secs(2);
 

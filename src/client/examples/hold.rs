@@ -20,7 +20,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             reason = tenure.must_stop() => println!("stopping: {reason:?}"),
             () = work(tenure.fencing_token()) => {}
         }
-        // Dropping the tenure here lets the next holder start.
+        // The `Tenure` (the permission to work) is dropped here, which lets the next lease holder start.
     }
 }
 

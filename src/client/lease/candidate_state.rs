@@ -1,4 +1,4 @@
-//! A candidate's state: whether work is running, and what the next renewal reports.
+//! The state of a process that competes for a lease: whether its work is running, and what its next renewal reports.
 
 use super::StopReason;
 use crate::session::client::Reporter;
@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Work must stop once the lease's remaining time is its TTL divided by this number. Earlier notice would stop a healthy
-/// holder during an election.
+/// Work is told to stop once the lease's remaining time falls to its TTL divided by this number. An earlier warning
+/// would stop a healthy holder during a Raft election.
 const EXPIRY_NOTICE_DIVISOR: u32 = 20;
 
 pub(super) struct CandidateState {
@@ -30,7 +30,8 @@ pub(super) struct CandidateState {
 #[derive(Default)]
 struct Work {
     is_running: bool,
-    /// The highest token that was held or sealed. No work starts under a lower one.
+    /// The highest fencing token that this process has worked under or has been told to fence with. No work starts
+    /// under a lower token.
     highest: Token,
     started: Option<(Token, WallTime)>,
     stopped: Option<WallTime>,
@@ -39,7 +40,7 @@ struct Work {
     job: Option<JobState>,
 }
 
-/// Wakes on every change of the directives, the lease or the work.
+/// Waits for changes to the controller's directives, the held leases or the state of the application's work.
 pub(super) struct ChangeWatcher {
     directives: watch::Receiver<Arc<BTreeMap<ScopeId, Directive>>>,
     leases: watch::Receiver<u64>,
@@ -51,7 +52,7 @@ impl CandidateState {
         Arc::new(Self { scope, state, clock, work: watch::Sender::default() })
     }
 
-    /// Returns the token that work may start under now.
+    /// Returns the fencing token under which work may start now, if any.
     pub fn startable_token(&self) -> Option<Token> {
         let token = self.state.holds(&self.scope)?.token;
         let is_directed =
@@ -59,7 +60,8 @@ impl CandidateState {
         (is_directed && self.stop_reason(token).is_none()).then_some(token)
     }
 
-    /// Marks work as running. Returns false if it already runs, or if a higher token was held or sealed.
+    /// Marks the work as running. Returns false if it is already running, or if `token` is lower than a token that this
+    /// process has already used or fenced with.
     pub fn begin(&self, token: Token) -> bool {
         self.work.send_if_modified(|work| {
             let may_begin = !work.is_running && token >= work.highest;
@@ -130,7 +132,8 @@ impl CandidateState {
         (!may_continue).then_some(StopReason::Requested)
     }
 
-    /// Returns the report for the current directive. A barrier or seal is reported only while no work runs.
+    /// Builds this scope's status for the next renewal. The status confirms a drain (`barrier`) or the fencing of older
+    /// tokens (`sealed`) only while no work is running.
     pub fn scope_report(&self) -> ScopeReport {
         let directive = self.state.directive(&self.scope);
         let want = directive.as_ref().map(|directive| &directive.want);
@@ -149,7 +152,7 @@ impl CandidateState {
         self.work.send_if_modified(|work| {
             let seal = seal.filter(|_| !work.is_running);
             work.highest = work.highest.max(seal.unwrap_or_default());
-            // Clear this process's failure once another one holds the scope, so that the scope can move back here.
+            // Clear this process's failure once another process holds the scope, so that the scope can move back here.
             work.failure.take_if(|_| followed.is_some() && held.is_none());
             let is_draining = matches!(want, Some(Want::Drain { .. } | Want::HandOver(_)));
             report.token = held.or(followed).unwrap_or(work.highest);

@@ -1,8 +1,8 @@
-//! Jobs: work that every region starts on one schedule, and that runs at most once per period.
+//! Scheduled jobs: every region starts a process on the same schedule, and at most one of them runs the job per period.
 //!
-//! The cluster does not know the schedule. A period counts as served if the scope was granted after this process
-//! started, or at most `wait` before. Each run needs a grant, so two processes that start within `wait` of each other
-//! never both run.
+//! The cluster does not know the schedule. A process skips the period if another process was granted the lease after
+//! this one started, or at most `wait` earlier (see [`Candidate::acquire_once`]). Each run needs a lease grant, so two
+//! processes that start within `wait` of each other never both run.
 
 use super::candidate_state::ChangeWatcher;
 use super::{Candidate, LeaseError, Tenure};
@@ -14,13 +14,13 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
-/// The result of waiting for a job's turn.
+/// The result of waiting for permission to run a scheduled job in the current period.
 pub enum Turn {
-    /// This process runs the job. Drop the tenure and leave when it has ended.
+    /// This process runs the job. When the job has finished, drop the [`Tenure`] and call [`Candidate::leave`].
     Run(Tenure),
-    /// A process in the given region was granted this period's run.
+    /// Another process, in the given region, was granted the lease to run the job in this period.
     Served(RegionName),
-    /// No process was granted a run in time.
+    /// No process was granted the lease to run the job before the wait ended.
     Missed,
     /// No node responded in time, for the given reason.
     Unreachable(String),
@@ -29,9 +29,10 @@ pub enum Turn {
 }
 
 impl Candidate {
-    /// Waits up to `wait` until this process or another is granted the current period's run.
+    /// Waits up to `wait` until this process or another is granted the lease to run a scheduled job in the current
+    /// period.
     ///
-    /// Call it right after [`Candidate::join`]. Periods must be longer than twice `wait`.
+    /// Call this right after [`Candidate::join`]. The job's period must be longer than twice `wait`.
     ///
     /// # Errors
     /// As for [`Candidate::acquire`].
@@ -77,7 +78,8 @@ impl Candidate {
             |it| matches!(directive.want, Want::Primary { token, .. } if token == it.token),
         );
         let last = epochs.next()?;
-        // Before a run, also compare `LogTime`, which stays correct even if the wall clocks are wrong.
+        // If this process has been granted the lease, also compare the two grants' `LogTime`, which stays correct even
+        // if the wall clocks are wrong.
         let is_recent = state.cluster_time().since(last.at.wall) <= period
             || own.is_some_and(|own| own.at.log.since(last.at.log) <= period);
         is_recent.then(|| last.region.clone())

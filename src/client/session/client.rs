@@ -52,32 +52,35 @@ use tokio_util::sync::CancellationToken;
 const OPEN_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Delay after a failed renewal attempt, before the next endpoint is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Delay before a directive stream is reopened.
+/// Delay before the event stream that carries the controller's directives is reopened.
 const STREAM_RECONNECT_DELAY: Duration = Duration::from_millis(300);
 /// Number of renewals after which the local region's node is tried first again.
 const PREFER_LOCAL_EVERY_RENEWALS: u64 = 15;
 /// The retry deadline for releasing a lease. After it, the lease expires by itself.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay between attempts to send a background report.
+/// Delay between attempts to send the result of a trade comparison to the cluster.
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The refusals that only a change of the configuration can lift.
+/// The error names with which the cluster permanently refuses an application's session, until its configuration
+/// changes.
 const APPLICATION_REJECTED: [&str; 3] = ["no_scope", "not_a_member", NOT_GRANTED];
 
-/// Builds the report that a renewal carries. It is called once per renewal, because it may have to sync the event log.
+/// Builds the status report that is sent with each session renewal. It is called only once per renewal, not per
+/// attempt, because building the report may sync the event log.
 #[async_trait::async_trait]
 pub trait Reporter: Send + Sync {
     async fn report(&self) -> WorkerReport;
 
-    /// Returns once nothing acts under the leases of a lost session. A worker's sink checks each write itself.
+    /// Waits until all work under the leases of a lost session has stopped. A worker need not wait, because its sink
+    /// checks the lease on each write.
     async fn stopped(&self) {}
 }
 
 /// The kind of process that a session belongs to.
 #[derive(Clone, Debug)]
 pub enum Participant {
-    /// A worker. See [`SessionKey::instance`].
+    /// A worker. `instance` stays the same across its restarts; see [`SessionKey::instance`].
     Worker { addresses: WorkerAddresses, instance: u32 },
-    /// A candidate for an application scope.
+    /// A process that competes for the lease of this application scope.
     Application(ScopeId),
 }
 
@@ -90,7 +93,8 @@ pub struct SessionClient {
     /// A refusal from the cluster that a retry would not change.
     rejection: watch::Sender<Option<Problem>>,
     session: Mutex<Option<Session>>,
-    /// The log index of the directives that this session has received.
+    /// The Raft log index as of which this session's directives are current. It is sent with renewals, so that the node
+    /// need not repeat them.
     directives_index: Mutex<Option<u64>>,
     /// The scopes that this process has held since it last lost a session; `None` before the first loss.
     held_since_loss: Mutex<Option<BTreeSet<ScopeId>>>,
@@ -118,7 +122,7 @@ pub enum ReleaseOutcome {
     Committed,
     /// The cluster committed a refusal of the request.
     Refused(String),
-    /// No response arrived. The token is still never used again.
+    /// No response arrived. This process nevertheless never uses the lease's fencing token again.
     Unknown,
 }
 
@@ -190,7 +194,8 @@ impl SessionClient {
             self.set_session(None);
             self.reporter.stopped().await;
             *lock(&self.held_since_loss) = Some(BTreeSet::new());
-            // Nothing acts under the session any more, so end it: its leases are free as soon as this request arrives.
+            // All work under the session has stopped, so end the session. Its leases are free as soon as this request
+            // arrives.
             if matches!(lost, SessionLoss::Expired | SessionLoss::Suspended(_)) {
                 let call = delete(format!("/v1/sessions/{}", session.key));
                 let timeout = session.timing.renew_timeout.to_duration();
@@ -230,7 +235,8 @@ impl SessionClient {
                 }
                 Answer::Refused(problem) => {
                     let is_final = match self.participant {
-                        // A worker that has had a session keeps retrying: it may have data that its duplicate lacks.
+                        // Give up on a duplicate-worker refusal only for the first session. A worker that has already
+                        // had a session may have data that the other worker with its name lacks.
                         Participant::Worker { .. } => {
                             is_first && problem.name() == DUPLICATE_WORKER
                         }
@@ -272,7 +278,8 @@ impl SessionClient {
                 }
                 Ok(_) => {}
             }
-            // Measure the interval from start to start. Otherwise less of the lease would remain when a leader is lost.
+            // Measure the interval between the starts of two renewals. Measuring from the end would leave less time on
+            // the lease if the Raft leader fails.
             let rest = every.saturating_sub(self.platform.clock.boot() - begun);
             tokio::select! {
                 () = tokio::time::sleep(rest) => {}
@@ -281,7 +288,8 @@ impl SessionClient {
         }
     }
 
-    /// Tells the cluster that this process survived the loss of its session, so that it does not count a crash.
+    /// After a lost session, marks the scopes in `report` that this process has not held again as resumed. The cluster
+    /// then knows that the process survived, and does not count the loss as a crash.
     fn mark_resumed(&self, report: &mut WorkerReport) {
         let mut held = lock(&self.held_since_loss);
         let is_understood = self.state.has_cluster_version(LIVENESS_SINCE);
@@ -378,11 +386,13 @@ impl SessionClient {
         }
     }
 
-    /// Returns a renewal's query string, which lists the versions that the node need not send again.
+    /// Returns a renewal's query string, which tells the node the versions of the directives and the user table that it
+    /// need not send again.
     fn known_versions_query(&self, cluster: ClusterId) -> String {
         let directed = *lock(&self.directives_index);
         let directed = directed.map(|index| format!("directed={index}"));
-        // The saved user table may be newer than the assignment that a lagging node has sent.
+        // Report the lower of the user table's and the worker assignment's versions. The saved user table may be newer
+        // than the assignment that a lagging node has sent.
         let people = self.state.people_version(cluster);
         let people = people.min(self.state.assignment_version(cluster).or(people));
         let people = people.map(|known| format!("people={known}"));
@@ -468,7 +478,8 @@ impl SessionClient {
         ReleaseOutcome::Unknown
     }
 
-    /// Reports each trade comparison to the cluster, retrying until the cluster responds.
+    /// Sends each result of comparing trades that arrives on `compared` to the cluster's audit log, retrying until the
+    /// cluster responds.
     #[boxed]
     pub async fn report_comparison(
         self: Arc<Self>,

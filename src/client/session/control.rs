@@ -28,7 +28,8 @@ pub trait Control: Send + Sync {
         timeout: Duration,
     ) -> Result<(u16, Bytes), CallFailed>;
 
-    /// Opens the session's stream of directive lists, or returns `None` if it is unavailable.
+    /// Opens the event stream on which the controller sends its directives for this session, or returns `None` if the
+    /// stream is unavailable.
     async fn directives(&self, endpoint: usize, session: &str) -> Option<Events>;
 }
 
@@ -160,7 +161,8 @@ impl Caller {
                     detail: String::from_utf8_lossy(&body).chars().take(200).collect(),
                     ..Problem::default()
                 });
-                // Only these statuses are decisions of the cluster. Any other means that this node could not get one.
+                // Only these statuses are authoritative refusals by the cluster. Any other status means that the node
+                // could not obtain a decision.
                 match status {
                     404 | 409 | 410 | 412 | 422 => Answer::Refused(problem),
                     403 if problem.name() == NOT_GRANTED => Answer::Refused(problem),

@@ -1,15 +1,15 @@
 //! The periods during which this process believed that it held a lease, per token and by its own clock.
 //!
-//! Journals show only the writes, but a process may still be the holder between two writes. Measuring the gap between
-//! two holders therefore needs these periods. They are kept only in memory, because a process that has exited holds no
-//! lease.
+//! The write journals show only when a process wrote, but it may still hold the lease between two writes. Measuring the
+//! gap between two holders therefore needs these periods. They are kept only in memory, because a process that has
+//! exited holds no lease.
 
 use cryptorun_core::model::held_leases::{BootNs, HeldLease};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::token::Token;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of spans kept; the oldest are dropped. An epoch normally has one span.
+/// Maximum number of lease-holding periods kept; the oldest are dropped. An epoch normally has one such period.
 pub const SPANS_MAX: usize = 1_000;
 
 /// An unbroken period of holding a lease under one token, in nanoseconds of `CLOCK_BOOTTIME`.
@@ -53,7 +53,7 @@ impl LeaseHistory {
         });
     }
 
-    /// Ends the open span of `scope` at `now`, or those of all scopes if it is `None`.
+    /// Ends the current lease-holding period of `scope` at `now`. If `scope` is `None`, ends the periods of all scopes.
     pub fn record_release(&mut self, now: BootNs, scope: Option<&ScopeId>) {
         let of = |span: &&mut LeaseSpan| scope.is_none_or(|scope| span.scope == *scope);
         for span in self.0.iter_mut().filter(of).filter(|span| now < span.until_boot_ns) {
@@ -61,7 +61,7 @@ impl LeaseHistory {
         }
     }
 
-    /// Returns all spans in the order in which they began.
+    /// Returns all lease-holding periods in the order in which they began.
     pub fn all(&self) -> Vec<LeaseSpan> {
         self.0.clone()
     }

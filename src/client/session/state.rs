@@ -35,10 +35,11 @@ use tokio::sync::{Notify, watch};
 /// Returns whether the lease that a write was started under is still valid.
 pub type LeaseCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
-/// Maximum number of distinct session errors tracked. Nodes that respond in turn produce a few.
+/// Maximum number of distinct session errors that are remembered. Several can alternate, because different nodes may
+/// return different errors.
 const CAUSES_MAX: usize = 16;
-/// How long after the process starts that readers wait for the cluster's time. After that, they can use the time that
-/// a venue has reported.
+/// How long after process start a data read waits for the cluster's time to be known. After that, reads can use the
+/// time that a venue has reported.
 const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The user table, and the cluster that it came from. Versions are comparable only within one cluster.
@@ -54,9 +55,9 @@ pub struct KnownPeople {
 pub enum ClockState {
     #[default]
     Ok,
-    /// Off by more than the warning level; the row is served with a flag.
+    /// The clock was off by more than the warning threshold. The row is served, but flagged.
     Drift,
-    /// Off by more than 10 s; the row is withheld until a writer with a good clock confirms it.
+    /// The clock was off by more than 10 s. The row is withheld until a writer with a good clock confirms it.
     Quarantined,
 }
 
@@ -101,7 +102,7 @@ struct LeaseTable {
     answered_at: Option<BootTime>,
     /// The reason why there is currently no session.
     session_error: Option<String>,
-    /// The distinct errors since a session was last opened, up to [`CAUSES_MAX`].
+    /// The distinct errors since a session was last opened, up to [`SESSION_ERRORS_MAX`].
     causes: BTreeSet<String>,
     history: LeaseHistory,
 }
@@ -138,7 +139,8 @@ impl SessionState {
         leases.held(scope).filter(|held| held.token == token)
     }
 
-    /// Returns a check for a write to carry, which tests whether the lease is still valid under exactly this token.
+    /// Returns a closure that a write can call to test whether the scope's lease is still valid under exactly this
+    /// token.
     pub fn lease_check(self: &Arc<Self>, scope: &ScopeId, token: Token) -> LeaseCheck {
         let (state, scope) = (Arc::clone(self), scope.clone());
         Arc::new(move || state.holds(&scope).is_some_and(|held| held.token == token))
@@ -267,8 +269,9 @@ impl SessionState {
         self.node_time().unwrap_or_else(|| self.clock.wall())
     }
 
-    /// Returns the time from which the age of data is measured: the cluster's, or before the first renewal the later
-    /// of this host's and the venues'. So one wrong clock can make data look older, but not fresher.
+    /// Returns the current time for measuring the age of data. This is the cluster's time, or before the first renewal
+    /// the later of this host's time and the venues' time. So one wrong clock can make data look older, but not
+    /// fresher.
     pub fn reader_time(&self) -> WallTime {
         self.node_time()
             .unwrap_or_else(|| self.clock.wall().max(self.venue_time().unwrap_or_default()))
@@ -290,7 +293,8 @@ impl SessionState {
         }
     }
 
-    /// Returns the time by the venues' clocks, which is slightly late, or `None` until a venue has reported one.
+    /// Returns the current time according to the venues, or `None` until a venue has reported a time. The result lags
+    /// slightly behind their clocks.
     pub fn venue_time(&self) -> Option<WallTime> {
         self.table().venue_time.map(|reading| self.extrapolate(reading))
     }
@@ -311,7 +315,8 @@ impl SessionState {
             off if off > CLOCK_QUARANTINE_MS || self.is_quarantined(scope, region) => {
                 ClockState::Quarantined
             }
-            // A single slow response also shifts `cluster_time`, so the filtered offset must confirm the drift.
+            // A single slow response can shift `cluster_time`, so report drift only if the offset filtered over several
+            // renewals shows it too.
             off if off.min(self.clock_offset().lower_bound_ms()) > CLOCK_WARN_MS => {
                 ClockState::Drift
             }
@@ -388,7 +393,8 @@ impl SessionState {
         known.as_ref().filter(|known| known.cluster == cluster).map(|known| known.table.version)
     }
 
-    /// Records an assignment, unless a newer one of the same cluster is known: a node may lag.
+    /// Stores this worker's assignment from the cluster, unless a newer one from the same cluster is known. A lagging
+    /// node may send an outdated assignment.
     pub fn set_assignment(&self, received: Assignment) {
         let version = |it: &Assignment| (it.cluster == received.cluster).then_some(it.version);
         if self.assignment.borrow().as_ref().and_then(version) < Some(received.version) {
@@ -409,8 +415,8 @@ impl SessionState {
         self.people.subscribe()
     }
 
-    /// Stores directives, ignoring older revisions. A `Primary` directive only triggers a renewal, because authority
-    /// comes from the renewal's response alone.
+    /// Stores the controller's directives, ignoring older revisions. A `Primary` directive only triggers a renewal,
+    /// because only a renewal's response can grant the lease.
     pub fn direct(&self, directives: Vec<Directive>) {
         let mut renew = false;
         self.directives.send_if_modified(|current| {
@@ -454,7 +460,8 @@ impl SessionState {
         }
     }
 
-    /// Returns whether the writes under `token` were timestamped by a quarantined clock.
+    /// Returns whether the writes under `token` were timestamped in a region whose clock is quarantined as too wrong to
+    /// trust.
     pub fn is_misdated(&self, scope: &ScopeId, token: Token) -> bool {
         let directives = self.directives.borrow();
         directives.get(scope).is_some_and(|directive| {

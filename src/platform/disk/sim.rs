@@ -1,8 +1,8 @@
 //! In-memory simulated disk that provides only the durability that [`Disk`] guarantees.
 //!
 //! Writes and name changes are visible to readers immediately, but stay *pending* until a sync covers them. A crash
-//! discards pending changes as specified by [`Keep`]. After that, old handles return only errors, so surviving tasks of
-//! the crashed process cannot touch the disk. [`SimDisk::restarted`] returns a handle for the next process.
+//! discards pending changes as specified by [`CrashSurvival`]. After that, old handles return only errors, so surviving
+//! tasks of the crashed process cannot touch the disk. [`SimDisk::restarted`] returns a handle for the next process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -115,7 +115,8 @@ impl SimDisk {
         Self { generation: state.generation, state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Lets `after` more changes (writes, syncs, name changes) pass, then fails every one.
+    /// Lets `after` more operations (writes, syncs, creations, renames and removals) succeed, then fails every later
+    /// one with `fault`.
     pub fn fail_after(&self, after: u64, fault: DiskFault) {
         lock(&self.state).fault = Some((after, fault));
     }
@@ -178,7 +179,8 @@ impl SimDisk {
         (state.generation == self.generation).then_some(state).ok_or_else(crashed)
     }
 
-    /// Like `live_state`, but also counts a change and applies any injected fault.
+    /// Locks the state for a modifying operation. Counts the operation, and fails if the process has crashed or an
+    /// injected fault is due.
     fn begin_change(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.live_state()?;
         state.changes += 1;
@@ -255,8 +257,8 @@ impl State {
         }
     }
 
-    /// Makes the name changes in `dir` durable, with the earlier changes of the same names: a file that was
-    /// renamed into `dir` cannot reappear under its old name.
+    /// Makes the file creations, renames and removals in `dir` durable, together with earlier pending changes to the
+    /// same paths. So a file that was renamed into `dir` cannot reappear under its old name.
     fn sync_dir(&mut self, dir: &Path) {
         let (mut touched, mut durable) = (BTreeSet::new(), Vec::new());
         for change in std::mem::take(&mut self.pending).into_iter().rev() {

@@ -148,7 +148,8 @@ impl Mux {
         mux
     }
 
-    /// Runs `work` while the connection is open, then closes it with the error or else with `reason`.
+    /// Runs `work` until it ends or the connection closes. Then closes the connection, giving the error from `work` as
+    /// the cause, or `reason` if there was no error.
     async fn run_then_close(&self, work: impl Future<Output = io::Result<()>>, reason: &str) {
         let error = self.closed.run_until_cancelled(work).await.and_then(Result::err);
         self.close(error.map_or_else(|| reason.to_owned(), |error| error.to_string()));

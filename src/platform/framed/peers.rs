@@ -250,7 +250,8 @@ impl Connector {
                         // connection stays in use until then.
                         Ok(()) = reloads.changed() => continue,
                     }
-                    // Do not reset the backoff after a short-lived connection, or reconnects would spin.
+                    // Reset the backoff only after a long-lived connection. Otherwise a peer that keeps dropping
+                    // connections would cause a tight reconnect loop.
                     if since.elapsed() > self.timing.retry.1 {
                         backoff.reset();
                     } else {

@@ -44,7 +44,8 @@ async fn serve_one(io: MtlsIo, peer: Peer, service: Arc<dyn Service>, shutdown: 
     let role = ConnectionRole::Server { peer: peer.clone(), service, running: running.clone() };
     let spawn: Arc<dyn Spawn> = Arc::new(TokioSpawn);
     let mux = Mux::start(FrameReader::new(read), write, role, FramedTiming::default(), &spawn);
-    // If this send fails, `mux.closed` fires below.
+    // A send error can be ignored: it means that the connection has closed, which the code below detects through
+    // `mux.closed`.
     let _ = mux.writer.send(Frame::without_body(FrameType::Hello, 0)).await;
     tokio::select! {
         () = mux.closed.cancelled() => {}

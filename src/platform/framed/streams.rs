@@ -23,15 +23,16 @@ use super::wire::{Frame, FrameType, protocol_error};
 const WINDOW: usize = 8 << 20;
 /// Extra bytes charged per message, so that the window also bounds the number of empty messages.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
-/// Credit is returned in batches of this size. A quarter of the window keeps the sender from stalling.
+/// A receiver returns flow-control credit in steps of this many bytes. A quarter of the window keeps the sender from
+/// stalling.
 const CREDIT_STEP: usize = WINDOW / 4;
 /// Capacity, in messages, of the channel in each direction between a service and its stream.
 const CHANNEL_CAPACITY: usize = 64;
 /// Maximum streams per connection. A node needs only a few per peer, so reaching this limit indicates a leak.
 const STREAMS_MAX: usize = 256;
 
-/// Returns the credit that a message consumes. It is capped at half the window, so that a sender can always afford a
-/// message while one credit batch is outstanding.
+/// Returns the flow-control credit that a message consumes. The cost is capped at half the window, so that a sender can
+/// always send a message even while the receiver has not yet returned one [`CREDIT_STEP`].
 fn credit_cost(body: &Bytes) -> usize {
     (body.len() + MESSAGE_OVERHEAD_BYTES).min(WINDOW / 2)
 }
@@ -95,7 +96,8 @@ impl Streams {
             return Err(protocol_error(format!("stream {id} was sent more than its window")));
         }
         if let Some(inbound) = &entry.inbound {
-            // If the reader was dropped, a `Reset` has been or will be sent.
+            // A send error can be ignored: it means that the reader was dropped, and a `Reset` frame tells the peer to
+            // stop.
             let _ = inbound.send(body);
         }
         Ok(())

@@ -188,7 +188,7 @@ async fn a_stream_keeps_its_order_whatever_the_sizes() {
 async fn unread_stream_is_bounded_and_blocks_no_other_traffic() {
     let (_pki, server, peers) = start_server_and_client().await;
     let idle = peers.stream(2, FLOOD).await.unwrap();
-    // Upper bound in 1 MiB messages: the window plus the queues at both ends.
+    // The most 1 MiB messages that can be buffered: the flow-control window plus the queues at both ends.
     let max = (8 << 20) / LARGE + 64 + 64 + 2;
     let flood_sent = || server.service.flood_sent.load(Ordering::SeqCst);
     let mut before = usize::MAX;

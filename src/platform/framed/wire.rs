@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use super::FRAME_BYTES_MAX;
 
 pub const HEADER_BYTES: usize = 14;
-/// Fits several hundred small frames, or four TLS records of the maximum size.
+/// Size of the read buffer. It fits several hundred small frames, or four TLS records of the maximum size.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{Cause, HttpError, cause_of, no_answer};
 
-/// Maximum event size. The largest event is the full state that follows a gap.
+/// Maximum event size. The largest event is the full state, which the server sends to a client that has missed events.
 const EVENT_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,7 +132,7 @@ impl Parser {
                 self.data.push_str(value);
             }
             "id" if !value.contains('\0') => self.id = value.to_owned(),
-            // Comments keep the connection alive; `retry` is for browsers.
+            // Ignore other lines: comments only keep the connection alive, and the `retry` field is meant for browsers.
             _ => {}
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Tests of rejection counting, the per-identity connection limit, and handshakes that overlap a reload.
+//! Tests of rejection counting, the per-identity connection limit, and handshakes that overlap a reload of the TLS
+//! credentials.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

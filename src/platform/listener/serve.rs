@@ -31,15 +31,15 @@ use super::body::RequestBody;
 use super::{MtlsIo, PlainIo};
 use crate::dial::ByteStream;
 
-/// Timeout for receiving the next request head. hyper includes the preceding idle time, so this is twice our client's
-/// idle timeout, to keep requests from racing with the close.
+/// Timeout for receiving the next request's headers. hyper also counts the idle time before the request. The value is
+/// twice our client's idle timeout, so that the server does not close a connection just as the client reuses it.
 const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 64;
 /// How long in-flight requests may take to finish during shutdown. Remaining event streams are then aborted.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum concurrent requests per HTTP/2 connection. This is enough for a busy relay, and at most a quarter of the
-/// proposals that a node accepts.
+/// Maximum concurrent requests per HTTP/2 connection. This is enough for a busy proxy, and is at most a quarter of the
+/// Raft proposals that a node allows in flight.
 const STREAMS_MAX: u32 = 256;
 /// HTTP/2 flow-control windows per stream and per connection, in bytes. None of our request bodies exceeds the
 /// connection window.
@@ -162,7 +162,7 @@ async fn serve_http1<A: Clone + Send + Sync + 'static>(
         .header_read_timeout(REQUEST_HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
-        // If enabled, hyper would buffer a whole streamed response for a client that does not read.
+        // With this option enabled, hyper would buffer a whole streamed response for a client that does not read.
         .pipeline_flush(false)
         .serve_connection(TokioIo::new(io), service);
     let mut connection = std::pin::pin!(connection);

@@ -242,7 +242,7 @@ async fn failed_reload_keeps_the_old_credentials() {
     let (before, _served) = connected(&mut listener, &client).await;
     let good_key = std::fs::read(folder.join("key.pem")).unwrap();
 
-    // The new certificate is written before its key.
+    // The new certificate is written before its key, so the two files do not match.
     let next = pki.leaf(&n1);
     std::fs::write(folder.join("cert.pem"), &next.cert_pem).unwrap();
     assert!(matches!(store.reload_if_changed(), Err(TlsError::Key { .. })));

@@ -46,7 +46,7 @@ impl IssuedCertificate {
 }
 
 impl Authority {
-    /// Returns a new certificate in PEM for the key of an earlier one.
+    /// Returns a new certificate in PEM that certifies the same public key as the `earlier` certificate.
     pub fn renew(
         &self,
         earlier: &IssuedCertificate,
@@ -60,7 +60,8 @@ impl Authority {
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
 
-    /// Signs the folder's `ca.pem` again with the same name and key.
+    /// Renews the CA's own certificate: signs the folder's `ca.pem` again with the same name and key, and a new
+    /// validity period.
     pub fn extend(&mut self, folder: &Path, validity: Validity) -> Result<(), PkiError> {
         let path = folder.join("ca.pem");
         if PemBlocks::read(&path)?.certificates.len() > 1 {

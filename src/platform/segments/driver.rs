@@ -22,7 +22,8 @@ use super::{
 use crate::disk::{BLOCK, Disk};
 use crate::lock;
 
-/// Queued bytes above which lazy records are written without waiting for a sync request.
+/// Records without a durability callback normally wait for the next sync. Above this many queued bytes, they are
+/// written without waiting.
 const MAX_LAZY_BYTES: usize = 1 << 20;
 /// Queued bytes at which [`SharedLogState::wait_for_capacity`] blocks. Two full batches keep the writer busy.
 const BACKPRESSURE_BYTES: usize = 8 << 20;
@@ -144,8 +145,8 @@ pub fn start(
     Ok(shared)
 }
 
-/// A running writer. Field order ensures that the writer is dropped before its exit is reported, even if its task is
-/// never polled.
+/// The writer and the guard that reports its exit. The field order ensures that the writer is dropped before its exit
+/// is reported, even if its task is never polled.
 struct RunningWriter {
     writer: SegmentWriter,
     shared: WriterExitGuard,
@@ -362,7 +363,8 @@ impl SharedLogState {
         let repairer =
             SegmentRepairer { disk: &*self.disk, dir: &self.dir, layout: self.layout, filler };
         if repairer.is_detached(last, end, size)? {
-            // Further appends would be acknowledged and then lost, so stop the log. The next start repairs it.
+            // The active segment's file was deleted or replaced, so further appends would be acknowledged and then
+            // lost. Stop the log; the next start repairs it.
             let gone = || io::Error::other("the file was deleted or replaced");
             if self.disk.exists(&self.dir.join("LOCK"))? {
                 let path = self.disk.display_path(&self.dir.join(file_name(last)));
@@ -474,7 +476,7 @@ impl SharedLogState {
         }
     }
 
-    /// Seals the log unless it has failed, and stops the queue.
+    /// Writes the final empty batch unless the log has failed, and stops the queue.
     fn finish(&self, writer: &mut SegmentWriter) {
         let failed = self.state.borrow().failure.is_some();
         if !failed && let Err(failed) = writer.seal() {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, is_full};
 
-/// Failure to open a log. The first five variants leave the existing segments unchanged.
+/// Failure to open a log. After `Corrupt`, `Foreign`, `Newer`, `Missing` and `InUse`, the existing segments are
+/// unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum SegmentOpenError {
     #[error(
@@ -103,7 +104,7 @@ impl FileFailure {
     }
 }
 
-/// The `action` that identifies a failed sync.
+/// The value of [`FileFailure::action`] for a failed sync.
 pub(super) const SYNC: &str = "sync";
 
 /// Adds the operation and path to an I/O error: `disk.remove(path).file_context(disk, "remove", path)?`.

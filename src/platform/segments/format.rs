@@ -16,16 +16,18 @@ pub const END_SIZE: usize = RECORD_OVERHEAD + 1;
 /// Bytes that the BEGIN and END records add to a batch.
 pub const BATCH_OVERHEAD: usize = BEGIN_SIZE + END_SIZE;
 
-/// The highest record kind available to owners. Higher kinds are reserved for the log.
+/// The highest record kind that callers may use. Higher kinds are reserved for the log's own records.
 pub const MAX_KIND: u8 = 0xEF;
 pub const BEGIN: u8 = 0xFE;
 pub const END: u8 = 0xFF;
-/// Last byte of BEGIN and END. It is nonzero, so a zero in its place indicates an incomplete write.
+/// The last byte of a batch's BEGIN and END records. It is nonzero, so a zero in its place indicates an incomplete
+/// write.
 pub const MARK: u8 = 0xA5;
 
 const MAGIC: [u8; 8] = *b"crseg\r\n\x1a";
-/// Size of BEGIN's body: `number u64 | bytes u32 | padded u16 | mark`. This makes the record's first byte 17, which has
-/// two bits set, so a single bit flip cannot make it look unwritten.
+/// Size of the body of a batch's BEGIN record: `number u64 | bytes u32 | padded u16 | mark`. With this size, the
+/// record's first byte (its length) is 17. That value has two bits set, so a single bit flip cannot turn it into the
+/// zero of unwritten space.
 const BEGIN_BODY: usize = 15;
 
 /// Tag that identifies a log's owner. It consists of two 64-bit values, such as a cluster id and a node id.
@@ -212,7 +214,7 @@ impl BatchBegin {
 
 /// Appends a record to `buf`, leaving its checksum zero.
 pub fn push_record(buf: &mut Vec<u8>, kind: u8, version: u8, body: &[u8]) {
-    // Callers limit bodies to `MAX_RECORD_BYTES`.
+    // The length fits in a `u32`, because callers limit bodies to `MAX_RECORD_BYTES`.
     let len = u32::try_from(body.len() + 2).unwrap_or(u32::MAX);
     buf.extend_from_slice(&len.to_le_bytes());
     buf.extend_from_slice(&[0; 4]);

@@ -86,7 +86,7 @@ struct Reader {
     /// Read-ahead buffer. `window[used..]` holds the bytes starting at `at`.
     window: Vec<u8>,
     used: usize,
-    /// Number of the current batch, once a BEGIN has been read.
+    /// Number of the current batch, or `None` until a batch's BEGIN record has been read.
     batch: Option<u64>,
     /// Whether the next record must be a BEGIN. `None` until the first record is read.
     expects_begin: Option<bool>,

@@ -52,7 +52,7 @@ pub struct ActiveSegment {
     /// Offset at which the next batch is written.
     pub next: u64,
     pub has_records: bool,
-    /// Whether the last batch is empty, so that no seal needs to be written.
+    /// Whether the last batch is empty, so that closing the log need not append its final empty batch.
     pub sealed: bool,
 }
 
@@ -141,7 +141,7 @@ fn replay_first_batch(
     let mut bytes = read(INITIAL_READ_BYTES)?;
     let header = Scan { disk, path, bytes: &bytes, size, number }.header(owner, None)?;
     let (start, salt) = (header.start as usize, header.salt());
-    // Decode only the BEGIN, to learn whether the batch needs a larger read.
+    // Decode only the batch's BEGIN record, which gives the batch's length, to learn whether more bytes must be read.
     if let Some(begin) = salt.decode_begin(&bytes, start)
         && start + begin.bytes as usize > bytes.len()
     {
@@ -393,8 +393,8 @@ fn round_up_to_block(at: usize) -> usize {
     at.next_multiple_of(BLOCK as usize)
 }
 
-/// Returns whether the batch's part of any sector is all zeros. This is never true of an intact batch's first or last
-/// sector, because BEGIN starts and END ends with a nonzero byte.
+/// Returns whether the batch's bytes within any one disk sector are all zeros. This is never true of an intact batch's
+/// first or last sector, because a batch starts and ends with a nonzero byte.
 fn has_zeroed_sector(bytes: &[u8], batch: Range<usize>) -> bool {
     /// The smallest unit that a device writes atomically.
     const SECTOR: usize = 512;

@@ -86,7 +86,7 @@ impl Layout {
 /// A segment's position in the log, which determines where its last batch must end.
 #[derive(Clone, Copy)]
 pub(super) enum SegmentPosition {
-    /// A later segment exists.
+    /// The segment is not the last one in the log.
     Followed,
     /// The last segment of a closed log.
     Last,
@@ -226,7 +226,8 @@ impl SegmentRepairer<'_> {
             (end, number) = (range.end, begin.number + 1);
             next = if begin.padded { end.next_multiple_of(BLOCK as usize) } else { end };
         }
-        // If the number of lost batches is unknown, add one filler to signal that records may be missing.
+        // If the number of batches lost at the end is unknown, add one filler batch to signal that records may be
+        // missing.
         let is_clean = old.bytes.len() == new.len() && all_zero(&old.bytes[end..]);
         let has_room = next + BATCH_OVERHEAD <= new.len();
         let unknown = number + u64::from(!is_clean && has_room);

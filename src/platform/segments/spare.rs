@@ -29,7 +29,7 @@ pub struct Spares {
 
 enum Source {
     Thread(PreallocationThread),
-    /// The writer preallocates the spare itself while idle.
+    /// There is no background thread. The writer preallocates the next segment file itself while it is idle.
     Inline(Option<Spare>),
 }
 
@@ -57,7 +57,7 @@ impl Spares {
             while !stop.load(Ordering::Relaxed) {
                 match create_spare(&space, &format!("ahead-{n}.new"), space.needed, &stop) {
                     Err(failed) if failed.is_retryable() => {
-                        // Pass the error to the writer if it is waiting; it will retry.
+                        // Pass the error to the writer if it is waiting for a file. The writer then retries.
                         drop(sender.try_send(Err(failed)));
                         std::thread::park_timeout(DISK_FULL_RETRY_INTERVAL);
                     }
@@ -74,19 +74,19 @@ impl Spares {
         Ok(Self { space, source })
     }
 
-    /// Preallocates a spare, unless a background thread does so. Returns `false` if the disk is full.
+    /// Preallocates the next segment file, unless a background thread does so. Returns `false` if the disk is full.
     pub fn preallocate(&mut self) -> bool {
         if let Source::Inline(ready @ None) = &mut self.source {
             match create_spare(&self.space, "ahead.new", self.space.needed, &AtomicBool::new(false))
             {
                 Ok(spare) => *ready = Some(spare),
-                Err(failed) => return !failed.is_retryable(), // Other errors surface in `take`.
+                Err(failed) => return !failed.is_retryable(), // Report only a full disk here. Other errors are reported when `take` retries the allocation.
             }
         }
         true
     }
 
-    /// Returns a spare of at least `size` bytes.
+    /// Returns a preallocated file of at least `size` bytes.
     pub fn take(&mut self, size: u64) -> Result<Spare, FileFailure> {
         let ready = match &mut self.source {
             Source::Inline(ready) => ready.take(),

@@ -17,7 +17,8 @@ use crate::disk::{BLOCK, Disk, DiskLock, OpenMode, SyncMode};
 /// behind it.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-/// Buffer of encoded records for one batch. The owner pushes its state into it at the start of a segment.
+/// Buffer of encoded records for one batch. At the start of a segment, the `at_segment_start` hook pushes the caller's
+/// state into it.
 pub struct BatchBuffer {
     bytes: Vec<u8>,
     version: u8,
@@ -49,8 +50,8 @@ pub struct SegmentWriter {
 }
 
 impl ActiveSegment {
-    /// Returns whether the owner's state must be written first. This applies to every empty segment except the log's
-    /// first, including one left empty by a crash.
+    /// Returns whether the `at_segment_start` hook must write the caller's state before any other record. This applies
+    /// to every empty segment except the log's first, including one left empty by a crash.
     fn needs_owner_state(&self) -> bool {
         !self.has_records && self.header.segment > 0
     }
@@ -240,7 +241,8 @@ impl SegmentWriter {
     /// Encodes the next batch into `buf`, with checksums for its offset in the segment.
     fn encode_batch(&mut self, owner_state: &[u8], padded: bool) {
         let bytes = BATCH_OVERHEAD + owner_state.len() + self.records.bytes.len();
-        // The size is bounded by the largest record plus the owner's state.
+        // The size fits in a `u32`: it is bounded by the largest record plus the state written at the start of a
+        // segment.
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let begin = BatchBegin { number: self.next_batch, bytes, padded };
         let buf = &mut self.buf;
@@ -275,7 +277,7 @@ impl SegmentWriter {
                 size: self.active.header.size,
                 is_checked: true,
                 end: at + size as u64,
-                has_records: true, // Empty batches are never published to readers.
+                has_records: true, // Readers never see the metadata of an empty batch.
             },
             number: self.next_batch,
             next: at + self.buf.len() as u64,
@@ -309,7 +311,7 @@ fn create_segment(
     let named =
         prepared.and_then(|()| disk.rename(&spare.path, &path).file_context(disk, "name", &path));
     if let Err(failed) = named {
-        let _ = disk.remove(&spare.path); // The spare's state is unknown; a retry uses a new one.
+        let _ = disk.remove(&spare.path); // The preallocated file's state is unknown after the error, so remove it. A retry uses a new file.
         return Err(failed);
     }
     disk.sync_dir(dir).file_context(disk, SYNC, dir)?;

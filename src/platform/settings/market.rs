@@ -9,7 +9,8 @@ use std::str::FromStr;
 /// Maximum symbols per scope, which is more than any venue lists.
 const SYMBOLS_MAX: usize = 5_000;
 
-/// Reads a scope's `symbols`, `venues` and `quotes`. Returns `None` if it has no list.
+/// Reads which market data a scope covers, from its `symbols`, `venues` and `quotes` keys. Returns `None` if the scope
+/// has no symbol list of its own, as is always the case for hot and application scopes.
 pub fn read_listing(scope: &Reader, tier: Option<Tier>) -> Option<Listing> {
     let symbols: BTreeSet<_> = scope.parsed_list("symbols").into_iter().collect();
     let venues = scope.parsed_list::<VenueName>("venues").into_iter();

@@ -5,7 +5,7 @@ use super::{SettingsProblem, display_value, join};
 use serde_yaml_ng::Value;
 use std::collections::BTreeMap;
 
-/// Recursively adds a problem to `found` for each key that was never requested.
+/// Recursively adds a problem to `found` for each key in the file that the program never asked for.
 pub(super) fn unknown_keys(
     value: &Value,
     path: &str,

@@ -73,7 +73,7 @@ impl<S: Subscriber> Layer<S> for RepeatLimiter {
                 name => write!(values, " {name}={value:?}"),
             };
         });
-        // An event's name has the file and line of its statement.
+        // The name of a `tracing` event contains the file and line, so it identifies the log statement.
         self.should_log(event.metadata().name(), values)
     }
 }

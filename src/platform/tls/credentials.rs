@@ -84,7 +84,7 @@ impl TlsStore {
         let intermediates = material.own.cert.iter().skip(1).filter(|der| is_ca(der));
         let authorities =
             material.trusted.iter().chain(intermediates).filter_map(|der| of("ca", der));
-        // A CA's newest list replaces its older ones.
+        // For each CA, only the revocation list that expires last counts.
         let mut lists: BTreeMap<String, Expiry> = BTreeMap::new();
         for list in material.crls.iter().filter_map(describe_revocations) {
             let Some(until) = list.next else { continue };

@@ -177,8 +177,8 @@ async fn closed_without_data(stream: &TcpStream) -> bool {
 }
 
 impl ServerTls {
-    /// Performs the server handshake. Returns `None` if the peer was rejected, which is counted, or only probed the
-    /// port.
+    /// Performs the server side of the handshake. Returns `None` if the peer was rejected or only probed the port.
+    /// Rejections are counted in the metrics.
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,

@@ -176,7 +176,7 @@ impl Material {
         })
     }
 
-    /// Verifies a connected client's chain against this material at the current time.
+    /// Verifies a connected client's certificate chain against these CAs and revocation lists at the current time.
     pub fn verify_connected_client(
         &self,
         chain: &[CertificateDer<'_>],
@@ -251,7 +251,8 @@ impl Material {
         let verifier = |lists| {
             WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
                 .with_crls(lists)
-                // Each list covers one CA, and during a rotation the other CA may not have a list yet.
+                // Accept certificates whose CA has no revocation list: during a CA rotation, one of the two CAs may not
+                // have a list yet.
                 .allow_unknown_revocation_status()
                 .build()
                 .map_err(|error| self.crl_error(error))

@@ -137,7 +137,8 @@ impl fmt::Display for DeniedLogin {
     }
 }
 
-/// Capacity of the denied-login queue. Further denials are only counted and logged.
+/// Capacity of the queue of rejected client certificates that await the audit log. Further rejections are only counted
+/// and logged.
 const DENIED_LOGINS_QUEUE_MAX: usize = 64;
 
 #[derive(Debug, Default)]

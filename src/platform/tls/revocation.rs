@@ -1,5 +1,5 @@
-//! Revocation checks that webpki would miss. It consults only the first list of each issuer, and never checks a trust
-//! anchor.
+//! Revocation checks that webpki would miss. webpki consults only the first revocation list of each issuer, and never
+//! checks whether a trust anchor is revoked.
 
 use std::collections::BTreeMap;
 

@@ -160,7 +160,8 @@ impl ClientCertVerifier for ClientVerifier {
 pub(super) struct ServerVerifier {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Verifiers used only for revocation checks, one per layer of revocation lists.
+    /// Verifiers used only for revocation checks. webpki reads one revocation list per CA, so a CA with several lists
+    /// needs several verifiers.
     revocation: Vec<Arc<WebPkiServerVerifier>>,
     expect: Expect,
     trust_domain: String,

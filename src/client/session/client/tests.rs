@@ -92,7 +92,7 @@ impl Control for ScriptedCluster {
         }
         let reaction = self.reactions.lock().unwrap().pop_front();
         let Some(reaction) = reaction else {
-            return std::future::pending().await; // The script has ended.
+            return std::future::pending().await; // No scripted reactions are left, so never respond.
         };
         if call.path.ends_with("/handover") {
             let problem = Problem { status: 409, detail: "no".into(), ..Problem::default() };
@@ -209,7 +209,8 @@ async fn retried_renewal_counts_from_the_first_attempt() {
     let fixture =
         run_script([Reaction::Timeout(3_000), Reaction::Timeout(1_000), Reaction::Grant(500)])
             .await;
-    // A 10 s TTL minus 1 % rate error and a 500 ms guard leaves 9.4 s from the first attempt, 4.5 s ago.
+    // The lease lasts 9.4 s from the first attempt: a 10 s TTL, minus 1 % for clock rate error and a 500 ms safety
+    // margin. That attempt was 4.5 s ago.
     assert_eq!(fixture.lease_left_ms(), Some(9_400 - 4_500));
     let endpoints: Vec<usize> = {
         let calls = fixture.script.calls.lock().unwrap();

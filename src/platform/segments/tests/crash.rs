@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::*;
 use crate::disk::DiskFault;
 
-/// The writing client's view of the log, against which recovery is checked.
+/// The records that the test workload has sent and seen acknowledged, against which the recovered log is checked.
 #[derive(Default)]
 pub struct WorkloadProgress {
     pub sent: u32,
@@ -199,7 +199,8 @@ fn recovery_rewrites_data_cached_after_a_failed_sync() {
 
 #[test]
 fn an_error_is_reported_once_and_stops_the_log() {
-    // A write to a full disk waits instead of failing, so only its sync is listed.
+    // Each case is a fault and the number of disk operations before it. A write to a full disk waits instead of
+    // failing, so a full disk is injected only at the sync.
     for (fault, after) in [(DiskFault::Full, 1), (DiskFault::Io, 0), (DiskFault::Io, 1)] {
         let disk = SimDisk::new();
         let settings = settings(SyncMode::FdataSync, 4096);

@@ -94,7 +94,8 @@ fn zeroed_byte_before_the_last_batch_is_corruption() {
     corrupt_each_byte(&settings, zero, |here, last, records, opened| match opened {
         Err(SegmentOpenError::Corrupt { segment, .. }) => assert_eq!(segment, here.segment),
         Ok(found) => {
-            // Only the last batch's three marker bytes can make it look torn when zeroed.
+            // Opening may succeed only if the zeroed byte is one of the last batch's three marker bytes, which makes
+            // that batch look like a torn write.
             assert!(here >= last, "{here:?}");
             assert_eq!(found, records[..records.len() - 1]);
             cut += 1;

@@ -99,8 +99,8 @@ fn open_log_is_repaired_without_closing() {
         block_on(async {
             let disk = SimDisk::new();
             let (log, before) = write_log(&disk, &settings).await;
-            // The simulated lock creates no file. Create it as on a real disk, where it shows that the directory still
-            // exists.
+            // The simulated lock creates no file, so create `LOCK` here. On a real disk, that file tells the log that
+            // its directory still exists.
             crate::disk::replace(&disk, &Path::new(DIR).join("LOCK"), &[]).unwrap();
             let end = log.end();
             assert!((0..3).all(|segment| log.repair(segment, FILLER).unwrap().is_none()));
