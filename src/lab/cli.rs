@@ -28,7 +28,7 @@ pub enum LabOutputFormat {
 /// The demo's options.
 #[derive(Clone, Debug, Args)]
 pub struct DemoArgs {
-    /// Use short timers: profile local, round trips of 5/9/10 ms, detection after 5 s
+    /// Use short timers: the timing profile `local`, round trips of 5/9/10 ms, and failure detection after 5 s
     #[arg(long)]
     pub fast: bool,
     /// Keep everything running afterwards, until Ctrl-C
@@ -58,7 +58,7 @@ pub struct DemoArgs {
     /// Recorded book frames for the simulated venue, one JSON object per line
     #[arg(long, value_name = "FILE")]
     pub frames: Option<PathBuf>,
-    /// Number of simulated pairs: two busy ones, four moderate ones, and a long tail
+    /// Number of simulated pairs: two trade often, four moderately, and the rest rarely
     #[arg(long, default_value_t = 24, conflicts_with = "live", value_parser = clap::value_parser!(u16).range(2..=PAIRS_MAX as i64))]
     pub pairs: u16,
     /// First of a block of 64 ports on loopback
@@ -117,7 +117,7 @@ pub enum LabVerb {
         /// SIGTERM instead of SIGKILL
         #[arg(long)]
         term: bool,
-        /// Do not restart it until `lab start`
+        /// Do not restart the killed processes until `lab start` is run
         #[arg(long)]
         keep_down: bool,
     },
@@ -136,7 +136,7 @@ pub enum LabVerb {
         /// Process or region
         target: String,
     },
-    /// Inject a fault into the simulated venues, or run them
+    /// Inject a fault into the simulated venues, or run the venue simulator
     Venue(VenueArgs),
 }
 
@@ -158,7 +158,7 @@ pub struct VenueArgs {
     /// Multiplier of the trade rate
     #[arg(long, default_value_t = 1, value_name = "TIMES")]
     pub busy: u32,
-    /// Number of pairs: BTC/USD, ETH/USD, and fictional quiet ones from C002/USD
+    /// Number of pairs: BTC/USD, ETH/USD, and then fictional, rarely traded pairs named C002/USD, C003/USD and so on
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=PAIRS_MAX as i64))]
     pub pairs: u16,
     /// Recorded book frames

@@ -18,11 +18,12 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// The environment variable that is set in a process that already runs in the hub's namespace.
+/// The environment variable that marks a process as already re-executed in the lab's own network namespace.
 const IN_NAMESPACE_VARIABLE: &str = "CRYPTORUN_OWN_NETWORK";
 /// The folder in which `ip netns` keeps named namespaces.
 const NETNS_FOLDER: &str = "/run/netns";
-/// The nftables table of [`Namespaces::drop_packets`]. A region has one at a time.
+/// The name of the nftables table that [`Namespaces::drop_packets`] creates. A region can have only one such table at a
+/// time.
 const FIREWALL_TABLE: &str = "chaos";
 const HUB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const REQUIRED_TOOLS: [&str; 5] = ["unshare", "nsenter", "ip", "nft", "mount"];
@@ -86,11 +87,12 @@ pub struct Namespaces {
 }
 
 impl Namespaces {
-    /// Creates a namespace for each region, replacing those of an earlier lab in this hub. Call [`reexec_in_namespace`]
-    /// first.
+    /// Creates a network namespace for each region, replacing any that an earlier lab in this process created. Call
+    /// [`reexec_in_namespace`] first.
     pub fn create(regions: &[&str]) -> Result<Self, NetnsError> {
         if !PathBuf::from(NETNS_FOLDER).join(".hub").exists() {
-            // Mount a private folder for this hub's namespace names.
+            // Mount a private tmpfs, so that the names of these network namespaces are not shared with the rest of the
+            // host.
             run("mkdir", &["-p", NETNS_FOLDER])?;
             run("mount", &["-t", "tmpfs", "none", NETNS_FOLDER])?;
             run("touch", &[&format!("{NETNS_FOLDER}/.hub")])?;
@@ -119,12 +121,13 @@ impl Namespaces {
         Ok(namespaces)
     }
 
-    /// Returns the hub's address, which the link relays, the venue and the users share.
+    /// Returns the address of the hub, the central network namespace in which the link relays, the venue and the users
+    /// run.
     pub fn hub(&self) -> IpAddr {
         HUB.into()
     }
 
-    /// Returns a region's address, or the hub's address for an unknown region.
+    /// Returns a region's address. For an unknown region, returns the address of the central (hub) namespace.
     pub fn address(&self, region: &str) -> IpAddr {
         match self.number(region) {
             Ok(n) => Ipv4Addr::new(10, 77, n, 2).into(),

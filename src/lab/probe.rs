@@ -10,7 +10,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub type Result<T = (), E = Failure> = std::result::Result<T, E>;
 
-/// The reason why a check does not hold or could not run. It is only ever printed.
+/// The reason why a check failed or could not run. The reason is only ever printed.
 ///
 /// Every error converts into a `Failure`, which therefore cannot implement `Error` itself.
 #[derive(Debug)]

@@ -50,7 +50,8 @@ pub enum VenueFault {
     Disconnect {
         client: Option<String>,
     },
-    /// Matching connections are closed after `ms`. OKX clients receive a notice in advance, as on the real venue.
+    /// Matching connections are closed after `ms` milliseconds. OKX clients receive a notice in advance, as on the real
+    /// venue.
     Retire {
         ms: u64,
         client: Option<String>,
@@ -138,13 +139,13 @@ pub enum PairFault {
     Refuse,
     /// Send book frames that fail verification
     BadBook,
-    /// Make the tick ten times as large, then restore it
+    /// Make the pair's tick size ten times as large, then restore it
     TickSize,
     /// Omit the next trade from streams, and list it with an unreadable quantity
     BadRow,
-    /// Omit all trades from streams, while the book continues and REST lists them
+    /// Omit all trades from the streams, while order book updates continue and the REST API still lists the trades
     SilentTrades,
-    /// Number the following trades from 1; only Kraken still lists the earlier ones
+    /// Restart the pair's trade ids from 1; only Kraken still lists the earlier trades
     RestartIds,
     /// Stop listing all trades before the newest one
     ForgetHistory,
@@ -229,7 +230,7 @@ pub struct VenueSentCounts {
     pub book: u64,
     pub trade: u64,
     pub heartbeat: u64,
-    /// Responses to clients' requests.
+    /// The number of frames sent in response to clients' requests.
     pub answer: u64,
 }
 
@@ -264,12 +265,12 @@ pub type Addresses = BTreeMap<String, SocketAddr>;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Direction {
-    /// Both.
+    /// Both directions.
     #[default]
     Both,
     /// From the first region to the second.
     AToB,
-    /// From the second to the first.
+    /// From the second region to the first.
     BToA,
 }
 
@@ -314,7 +315,7 @@ pub struct LinkStatus {
     pub cut_ms: u64,
     /// The bytes delivered so far.
     pub bytes: u64,
-    /// The bytes in transit or buffered by a cut.
+    /// The bytes that are in transit, or are buffered because the link is cut.
     pub held_bytes: u64,
     /// The number of open connections that were initiated in this direction.
     pub connections: u64,

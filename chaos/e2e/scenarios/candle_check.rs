@@ -14,7 +14,8 @@ use std::ops::RangeInclusive;
 use tokio::time::sleep;
 
 pub const MINUTE_MS: u64 = 60_000;
-/// Time from the end of a minute until every region has closed its candle. Covers one watermark and one batch.
+/// The longest time from the end of a minute until every region has closed that minute's candle. It allows for the
+/// watermark to advance and for one batch to be written.
 const CLOSED_WITHIN: Millis = Millis::secs(60);
 
 /// Trade count and total quantity (in units of 10^-8), keyed by minute.

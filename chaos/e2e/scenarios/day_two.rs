@@ -54,7 +54,7 @@ async fn check_no_write_lost(
     Ok(())
 }
 
-/// Checks that no lease has ended and no promotion was created since `before`.
+/// Checks that no lease has ended and no promotion was created since the snapshot `before` was taken.
 async fn check_no_lease_moved(world: &World, before: &Baseline) -> Result {
     let (ended, after) = (world.leases_ended_since(before).await?, world.baseline().await?);
     let token = after.token(&warm_scope());

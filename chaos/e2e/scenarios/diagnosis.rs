@@ -16,9 +16,10 @@ use cryptorun_lab::demo::stages::diagnostics;
 use cryptorun_lab::probe::{OrFail, Result, ensure, now, since, wait_for};
 use std::collections::BTreeMap;
 
-/// The final part of a fault, whose status samples decide the verdict.
+/// The length of the final part of a fault. Only the status samples from this period decide whether the diagnosis is
+/// correct.
 const VERDICT_WINDOW: Millis = Millis::secs(8);
-/// These faults get a lab of their own, because the failure history of a link outlasts a case.
+/// The faults that run in a second test cluster, because a link's failure history would still affect later test cases.
 const SECOND_LAB: [Diagnosed; 3] =
     [Diagnosed::OneWayLink, Diagnosed::Flapping, Diagnosed::RegionLost];
 

@@ -25,7 +25,7 @@ pub async fn run(arguments: &Arguments) -> Result {
 }
 
 async fn run_in_lab(world: &World, rounds: usize) -> Result {
-    // Stay down for longer than it takes to declare a region lost and request a failover.
+    // Keep the region down for longer than the controller needs to declare a region lost and request a failover.
     let downtime = Millis(world.options.detection().0 + 5_000);
     for round in 1..=rounds {
         let name = format!("{NAME} {round}");

@@ -32,14 +32,14 @@ use futures_util::future::LocalBoxFuture;
 use std::rc::Rc;
 use tokio::time::sleep;
 
-/// An async function of a row, boxed so that all rows have one type.
+/// One async step of a fault, such as injecting or healing it. It is boxed so that all faults have the same type.
 type Step = Box<dyn for<'a, 'b> Fn(&'a mut Trial<'b>) -> LocalBoxFuture<'a, Result>>;
 
 pub struct Fault {
-    /// The name that `--only` selects.
+    /// The fault's name, which the `--only` option matches against.
     pub name: &'static str,
     pub requires: Option<Requirement>,
-    /// Whether the injection holds the fault and records [`Trial::effect`].
+    /// Whether the injection step waits while the fault is active and records its effect in [`Trial::effect`].
     pub measures_effect: bool,
     pub diagnosis: Option<Diagnosed>,
     pub indicators: Option<Indicators>,
@@ -50,12 +50,12 @@ pub struct Fault {
     verify: Option<Step>,
 }
 
-/// A capability of the host without which a fault is skipped.
+/// A capability that the host must have to inject a fault. Without the capability, the fault is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requirement {
-    /// A network namespace for each region, and a mount namespace.
+    /// The host can create a network namespace for each region, and a mount namespace.
     Namespaces,
-    /// A C compiler, to build the preloaded time shim.
+    /// The host has a C compiler, which builds the preloaded library that fakes clocks and slow disks.
     Compiler,
 }
 
@@ -83,7 +83,8 @@ impl Fault {
         cycle(trial).await
     }
 
-    /// Runs the row's own heal, if it has one, and undoes all primitives that the injection used.
+    /// Runs the fault's own healing step, if it has one, and then undoes the injection's changes to processes, links,
+    /// clocks and disks.
     pub async fn heal(&self, trial: &mut Trial<'_>) -> Result {
         if let Some(heal) = &self.heal {
             heal(trial).await?;
@@ -91,7 +92,8 @@ impl Fault {
         trial.world.heal()
     }
 
-    /// Runs the row's additional checks. Call this once its signals have cleared.
+    /// Runs the fault's additional checks. Call this after the diagnoses, indicators or alerts that the fault raised
+    /// have cleared.
     pub async fn verify(&self, trial: &mut Trial<'_>) -> Result {
         let Some(verify) = &self.verify else { return Ok(()) };
         verify(trial).await
@@ -112,7 +114,8 @@ impl Fault {
         }
     }
 
-    /// Creates a fault whose injection picks a random target, holds the fault, and returns evidence of its effect.
+    /// Creates a fault whose `inject` function picks a random target, keeps the fault active for a while, and returns
+    /// evidence of its effect.
     fn measured(
         name: &'static str,
         inject: impl AsyncFn(&Trial<'_>) -> Result<Effect> + 'static,
@@ -124,7 +127,7 @@ impl Fault {
         Self { measures_effect: true, ..fault }
     }
 
-    /// Creates a fault that repeats `cycle` between the samples of `diagnosis`.
+    /// Creates a periodic fault. The `diagnosis` scenario calls `cycle` once before each status sample.
     fn periodic(
         name: &'static str,
         cycle: impl AsyncFn(&mut Trial<'_>) -> Result + 'static,

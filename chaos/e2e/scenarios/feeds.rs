@@ -27,7 +27,7 @@ const FAULTY_REGION: &str = REGIONS[1];
 const NEAREST_REGION: &str = REGIONS[0];
 /// The latency allowed for a relayed trade, in addition to the link's one-way delay.
 const RELAY_MARGIN: Duration = Duration::from_millis(100);
-/// At this interval, more than 1 % of the frames are dropped.
+/// The time between dropped frames. It is short enough that more than 1 % of all frames are dropped.
 const DROP_INTERVAL: Duration = Duration::from_secs(1);
 const REPAIR_TIMEOUT: Millis = Millis::secs(60);
 /// Extra stall time for a feed failover: silence is reported after 10 s, and another region's feed is served 10 s
@@ -39,9 +39,10 @@ const MAX_P99_LATENCY: Millis = Millis(250);
 const TRADES_PER_POLL: usize = 50;
 /// The pairs that trade at least once a second.
 const BUSY_PAIRS: [&str; 2] = ["BTC/USD", "ETH/USD"];
-/// Maximum staleness of a busy pair. Progress is reported twice a second, and waits for missing trades.
+/// The maximum staleness of a busy pair. It allows for the stream's progress being reported only twice a second, and
+/// being held back while trades are missing.
 const AGE_MAX: Millis = Millis::secs(5);
-/// Maximum staleness of any pair. A quiet pair is confirmed after 10 s of silence.
+/// The maximum staleness of any pair. A pair without trades is confirmed to be up to date only after 10 s of silence.
 const QUIET_AGE_MAX: Millis = Millis::secs(15);
 /// The age that a trade must reach before `hot reconcile` compares it.
 const RECONCILE_MIN_AGE: Duration = Duration::from_secs(11);
@@ -266,7 +267,8 @@ async fn streams(world: &World, region: &str) -> Result<Vec<HotStream>> {
     world.get(world.site(region)?, "/v1/hot/streams").await
 }
 
-/// Waits until a region has exactly the `listed` trades. On a timeout, the error describes the first difference.
+/// Waits until a region has exactly the trades in `listed`, the venue's own list. On a timeout, the error describes the
+/// first difference.
 async fn wait_for_listed_trades(
     world: &World,
     region: &str,

@@ -22,13 +22,14 @@ const IMPORT: &str = include_str!("../../../docs/runbooks/import-history.md");
 const LOST_COPY: &str = include_str!("../../../docs/runbooks/lost-copy.md");
 const SYNC_TIMEOUT: Millis = Millis::secs(60);
 const FAILOVER_REQUEST_TIMEOUT: Millis = Millis::secs(90);
-/// The maximum number of files per round that get each kind of damage.
+/// In each round, at most this many files are deleted, this many truncated, and this many corrupted.
 const FILES_PER_DAMAGE_KIND: usize = 5;
 const IMPORTED_TRADES: u64 = 5_000;
 
 pub async fn run(arguments: &Arguments) -> Result {
     let rounds = if arguments.quick { 2 } else { 20 };
-    // The writer is killed so often that the default regrant limit would require an approval.
+    // Raise `regrant_max`. The writer is killed so often that, with the default limit, granting its lease again would
+    // require an approval.
     let config =
         LabConfig { limits: &[("regrant_max", "1000")], tables: true, ..LabConfig::default() };
     let act = async |world: &World| run_in_lab(world, rounds).await;
@@ -99,7 +100,8 @@ async fn delete_file_everywhere(world: &World) -> Result {
     Ok(())
 }
 
-/// Waits until `writer` holds the cold scope with a token above `killed`, and every region has a table.
+/// Waits until `writer` holds the cold scope with a token higher than `killed`, the token of the killed writer, and
+/// every region has a table.
 async fn wait_for_writer(world: &World, writer: &str, killed: Token) -> Result {
     let found = wait_for("tables in every region", SYNC_TIMEOUT, async || {
         let status = world.ana().status().await?;

@@ -1,7 +1,9 @@
-//! Proves that every indicator can turn red: each row of the fault table injects a fault, sees its indicators fire,
-//! heals the fault, sees them clear, and compares the data with the venue's own list.
+//! Checks that every health indicator can fire. For each fault in the fault table, the scenario injects the fault,
+//! waits for its indicators to fire, heals the fault, waits for them to clear, and compares the stored data with the
+//! venue's own trade list.
 //!
-//! Rows share a lab until one fails. Shipped alerts have their own table in `config/prometheus/alerts.test.yaml`.
+//! Faults share a test cluster until one of them fails a check. The shipped Prometheus alerts are tested separately, in
+//! `config/prometheus/alerts.test.yaml`.
 
 use crate::candle_check::{check_served_candles, minute};
 use crate::faults::{
@@ -32,10 +34,11 @@ pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
     let mut rows = rows.into_iter().peekable();
     while let Some(&(first, &Indicators { all_venues, .. })) = rows.peek() {
         let config = LabConfig {
-            // Holders are restarted more often than the default allows without approval.
+            // Raise `regrant_max`, because lease holders are restarted more often than the default limit allows without
+            // an approval.
             limits: &[("regrant_max", "1000")],
             tables: true,
-            // The two busy pairs have a candle in every minute.
+            // Use only the two busy pairs, which have a candle in every minute.
             options: Some(|options| options.pairs = 2),
             all_venues,
             shim: Some(Rc::clone(&shim)),
@@ -69,7 +72,8 @@ async fn run_fault(world: &World, fault: &Fault, expected: &Indicators) -> Resul
     compare_with_venue(&trial, expected.tier).await
 }
 
-/// Waits for each indicator to fire, in the row's order, so that a general indicator is read only after a specific one.
+/// Waits for each expected indicator to fire, in the listed order, so that a general indicator is read only after a
+/// specific one has fired.
 async fn expect_red(trial: &Trial<'_>, expected: &Indicators) {
     for indicator in &expected.red {
         let fired = loop {
@@ -84,7 +88,8 @@ async fn expect_red(trial: &Trial<'_>, expected: &Indicators) {
     }
 }
 
-/// Waits until each indicator is green, in the row's order. A counter is green once it stops increasing.
+/// Waits until each expected indicator is healthy, in the listed order. An error counter counts as healthy once it
+/// stops increasing.
 async fn expect_not_red(
     trial: &mut Trial<'_>,
     expected: &Indicators,
@@ -111,11 +116,13 @@ async fn expect_not_red(
     Ok(())
 }
 
-/// Compares all regions' tables with the venue since the lab started, and for a warm row their candles too.
+/// Compares every region's trade table with the venue's trades since the test cluster started. For a fault of the warm
+/// tier, also compares the candles.
 async fn compare_with_venue(trial: &Trial<'_>, tier: Tier) -> Result {
     let (world, end) = (trial.world, SystemClock.wall());
     stored::check_tables(world, &(world.ready_at..end)).await?;
-    // Skip the first minute, which is incomplete. Comparing a minute that is still open takes an extra wait.
+    // Skip the first minute, which is incomplete. If the last minute is still open, the comparison must wait for it to
+    // close.
     let first = minute(world.ready_at) + 1;
     let last = first.max(minute(end) - u64::from(trial.candle.is_some()));
     for symbol in world.options.symbols().into_iter().filter(|_| tier == Tier::Warm) {

@@ -16,10 +16,11 @@ use cryptorun_lab::protocol::Direction;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The region to isolate. It holds the scope initially, and the lab's users belong to it.
+/// The region to isolate. It holds the scope initially, and the test users belong to this region.
 const ISOLATED_REGION: &str = REGIONS[0];
 const OTHER_REGION: &str = REGIONS[1];
-/// Covers the lease's expiry, the time to confirm the isolation, and one poll.
+/// The timeout for the isolated region to start serving a fork. It allows for the lease to expire, for the isolation to
+/// be confirmed, and for one poll.
 const FORK_TIMEOUT: Millis = Millis::secs(20);
 
 pub async fn run(arguments: &Arguments) -> Result {

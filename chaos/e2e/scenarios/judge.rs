@@ -1,4 +1,5 @@
-//! The case runner, and the invariants checked after every case from journals, the audit log and node state.
+//! Runs a test case, and afterwards checks the invariants against the sinks' journals, the audit log and the nodes'
+//! state.
 
 use crate::Arguments;
 use crate::verdict::{begin_case, check, check_invariant, ok_or_fail};
@@ -11,7 +12,8 @@ use cryptorun_lab::demo::{proof, tiers};
 use cryptorun_lab::probe::Result;
 use std::collections::BTreeMap;
 
-/// Starts a lab, runs `act`, checks the invariants and stops the lab. Does nothing if `--only` excludes the case.
+/// Starts a test cluster, runs `act`, checks the invariants and stops the cluster. Does nothing if `--only` excludes
+/// the case.
 pub async fn run_case(
     config: &LabConfig<'_>,
     name: &str,
@@ -82,7 +84,7 @@ pub fn forks_cover_journal(scope: &ScopeId, forked: &[&JournalRange], forks: &[&
         && forks.iter().all(|fork| forked.iter().any(|range| holds(fork, range)))
 }
 
-/// Checks that every forked or late write is in a named fork.
+/// Checks that every write that a journal records as forked, including late writes, is kept in a named fork.
 fn check_forks_recorded(scope: &ScopeId, journals: &BTreeMap<String, Journal>) {
     for (region, journal) in journals {
         let forked: Vec<_> = journal.ranges.iter().filter(|it| it.fate == Fate::Forked).collect();
@@ -102,10 +104,12 @@ fn check_forks_recorded(scope: &ScopeId, journals: &BTreeMap<String, Journal>) {
     }
 }
 
-/// Checks that the scope stayed in its region through a regrant: it has a higher token, and no promotion was requested.
+/// Checks that the scope's lease was granted again to the same region: the token is higher, and no promotion was
+/// requested.
 pub async fn check_regranted(world: &World, before: &Baseline, scope: &ScopeId) -> Result {
     let (after, name) = (world.baseline().await?, scope.to_string());
-    // A grant by a promotion has more words after the scope in its subject.
+    // In the audit log, the subject of a regrant is only the scope's name. A grant made by a promotion has more words
+    // after the name.
     let mut grants = world.audit_entries_after(before.audit_seq).await?;
     grants.retain(|it| it.action == "grant" && it.subject.split(' ').next() == Some(&name));
     let (all, regrants) = (grants.len(), grants.iter().filter(|it| it.subject == name).count());

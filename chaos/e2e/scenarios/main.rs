@@ -71,7 +71,7 @@ pub struct Arguments {
     /// Run a soak without Prometheus, and so without checking alerts
     #[arg(long)]
     no_prometheus: bool,
-    /// Folder of recorded frames, for `recorded`
+    /// Folder of recorded venue frames, for the `recorded` scenario
     #[arg(
         long,
         env = "CRYPTORUN_SAMPLES",
@@ -88,8 +88,8 @@ pub struct Arguments {
     /// Use shorter faults and fewer rounds
     #[arg(long)]
     quick: bool,
-    /// Use realistic times: profile `near`, round trips of 70/130/140 ms, detection after 60 s, approvals after 2, 3
-    /// and 6 min
+    /// Use realistic times: the timing profile `near`, round trips of 70/130/140 ms, failure detection after 60 s, and
+    /// approvals after 2, 3 and 6 min
     #[arg(long)]
     real_times: bool,
     /// Keep a lab's folder even if all its checks passed
@@ -130,7 +130,7 @@ enum Scenario {
     Prices,
     /// Delete and corrupt cold-tier files, and move and kill their writer
     History,
-    /// Check that data with a residency never leaves its region
+    /// Check that data which is restricted to one region never leaves that region
     Residency,
     /// Clients follow the writer through a real HAProxy and a real DNS server
     Traffic,
@@ -138,7 +138,7 @@ enum Scenario {
     IsolatedWrites,
     /// Inject one fault at a time, and check its diagnosis
     Diagnosis,
-    /// Each SLO row, validation check and error label fires under its fault and clears afterwards
+    /// Check that each SLO, validation check and error counter fires under a matching fault and clears afterwards
     Indicators,
     /// Check that unauthenticated and unauthorized clients are rejected
     Unauthenticated,
@@ -146,15 +146,15 @@ enum Scenario {
     DayTwo,
     /// Inject random faults for a given time, with each region in its own network namespace
     Chaos,
-    /// Restarts, crashes and a duplicate certificate
+    /// Check worker restarts, crash loops, and a second worker that uses the same certificate
     Operators,
     /// Recorded frames of real venues, replayed through real workers
     Recorded,
-    /// Shipped timers, mode auto, 100 pairs at four venues and Prometheus: nothing may raise an alarm
+    /// Run with production timers, automatic failover, 100 pairs at four venues and Prometheus; no alarm may fire
     Soak,
-    /// The soak with each venue fault in turn: only the matching alert fires
+    /// Run the soak test with each venue fault in turn; only the matching alert may fire
     SoakFaults,
-    /// The soak with the primary region killed: it fails over by itself and loses no trade
+    /// Run the soak test and kill the primary region; the cluster must fail over by itself and lose no trade
     SoakFailover,
     /// Run all scenarios except `chaos`, `indicators`, `recorded` and the soaks
     All,
@@ -245,7 +245,7 @@ async fn main() -> ExitCode {
     let Some(shutdown) = listen_for_signals() else { return ExitCode::from(8) };
     let ended = tokio::select! {
         ended = arguments.scenario.run(&arguments) => ended,
-        // Cancelling the run drops its labs, which kills their processes.
+        // Cancelling the scenario drops its test clusters, which kills their processes.
         () = shutdown.draining() => fail("stopped by a signal"),
     };
     let Tally { passed, failed, has_skipped, .. } = *tally();

@@ -80,7 +80,8 @@ async fn check_stopped_worker(world: &World) -> Result {
     world.heal()
 }
 
-/// Crashes the worker past the regrant limit, and runs the command that `status` names.
+/// Crashes the worker more often than `limits.regrant_max` allows, and then runs the recovery command that `status`
+/// suggests.
 async fn check_crash_loop(world: &World) -> Result {
     for _ in 0..REGRANTS_MAX {
         restart(world, KillSignal::Kill).await?;

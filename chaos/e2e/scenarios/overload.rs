@@ -56,7 +56,8 @@ async fn run_in_lab(world: &World, duration: Millis) -> Result {
     let endpoint = world.leader().await?.node_api.to_string();
     let good = UserClient::new(world, "eve", &endpoint)?;
     let bad = UserClient::new(world, "ben", &endpoint)?;
-    // The flood exhausts ben's rate limit, which is checked before the body size, so large bodies need another user.
+    // Send the large bodies as another user. The flood exhausts the rate limit of the user ben, and that limit is
+    // checked before the body size.
     let heavy = UserClient::new(world, "ana", &endpoint)?;
 
     let baseline = good.measure_p99(duration).await?;

@@ -15,10 +15,11 @@ use cryptorun_platform::clock::{Clock, SystemClock};
 const NAME: &str = "prices";
 const READER_REGION: &str = REGIONS[1];
 const QUOTES_PATH: &str = "/v1/hot/quotes?symbol=BTC/USD";
-/// How long to wait for a quote. Exceeds the minute after which an unchanged price is always stale.
+/// How long to wait for the expected quote. It exceeds one minute, after which an unchanged price is always marked
+/// stale.
 const QUOTE_TIMEOUT: Millis = Millis::secs(100);
 const STALE_AGE: Millis = Millis::secs(62);
-/// Long enough for every region to detect that a venue is silent.
+/// How long a feed is stalled, which is long enough for every region to detect that the venue is silent.
 const STALL_DURATION: Millis = Millis::secs(45);
 
 pub async fn run(arguments: &Arguments) -> Result {

@@ -68,7 +68,8 @@ pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
     .await
 }
 
-/// Gives a lab with real times the short batch interval of a fast one, so that every injection overlaps some batches.
+/// Shortens the batch interval of a cluster that runs with `--real-times` from 20 s to 2 s, so that some batches are
+/// written during every fault.
 fn seal_often(lab: &Lab) -> Result {
     lab.sites.iter().map(Site::worker_process_name).try_for_each(|worker| {
         replace_in_config(lab, &worker, "seal_every: 20000ms", "seal_every: 2000ms")

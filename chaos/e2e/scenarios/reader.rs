@@ -1,4 +1,4 @@
-//! A client that reads candles from one worker, and trusts the authority that the worker reports.
+//! A client that reads candles from one worker. It trusts the worker's own claim about whether it is the primary.
 
 use crate::world::World;
 use cryptorun_core::wire::{CandleRow, Candles};
@@ -9,7 +9,7 @@ use cryptorun_platform::identity::Class;
 use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
 use std::time::Duration;
 
-/// Longer than it takes to resume a frozen worker.
+/// The timeout of a read. It is long enough for a frozen worker to be resumed and then respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Reader {

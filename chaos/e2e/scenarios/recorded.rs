@@ -1,7 +1,7 @@
-//! Replays frames recorded from real venues through real workers, with production timers and mode `auto`.
+//! Replays frames recorded from real venues through real workers, with production timers and automatic failover.
 //!
-//! The expected counts come from the recordings' README. Two labs are needed, because a worker subscribes to Kraken at
-//! a single depth, and the Binance and OKX protocols each have two recordings.
+//! The expected counts come from the recordings' README. Two test clusters are needed, because a worker subscribes to
+//! Kraken's order book at a single depth, and the Binance and OKX protocols each have two recordings.
 
 mod recording;
 mod replay;
@@ -120,7 +120,8 @@ async fn check_recording(
         let region = regions.iter().find(|it| it.region.as_str() == site.name);
         let reported =
             region.and_then(|it| it.report.as_ref()?.feeds.get(venue)).or_fail("no report")?;
-        // A worker resubscribes to a quiet book, which replays the book's frames. Subtract those repeats.
+        // A worker resubscribes to an order book that stays silent, and the replay server then sends that book's frames
+        // again. Subtract the repeated frames from the checksum count.
         let counted = async || {
             let repeated = replay.repeated_checksums(site.name, exchange);
             let feeds: Vec<HotFeed> = world.get(site, "/v1/hot/feeds").await?;

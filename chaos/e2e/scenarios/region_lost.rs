@@ -1,10 +1,11 @@
 //! Kills a whole region and keeps it down. The controller requests a failover, which two users approve early or late.
 //!
-//! From the detection time on, `explain` must name an allowed command every second. While the report of the loss is
-//! still being applied, it may instead say when a command becomes allowed.
+//! Once the failure detection time has passed, the `explain` endpoint is polled every second, and must suggest a
+//! command that the operator may run. While the cluster is still recording the loss, `explain` may instead say when a
+//! command will be allowed.
 //!
-//! Without `--real-times` the limits are scaled down with the detection time, so that a late approval still crosses the
-//! emergency threshold, as an approval after six minutes does with real times.
+//! Without `--real-times`, the limits are scaled down with the detection time, so that a late approval still comes
+//! after the `emergency_age` limit, as an approval after six minutes does with real times.
 
 use crate::Arguments;
 use crate::judge::run_case;
@@ -21,7 +22,8 @@ use std::cell::Cell;
 
 const LOST_REGION: &str = REGIONS[0];
 const MAX_FAILOVER_TIME: Millis = Millis::secs(10);
-/// The time allowed from detection until `explain` names a command: one report and one polling interval.
+/// The time allowed from the detection of the loss until `explain` suggests a command. It allows for one health report
+/// and one polling interval.
 const MAX_EXPLAIN_DELAY: Millis = Millis::secs(3);
 
 pub async fn run(arguments: &Arguments) -> Result {
@@ -72,7 +74,8 @@ async fn run_in_lab(world: &World, delay: Millis) -> Result {
             explained.polls
         ),
     };
-    // The approvers may start the failover before any poll has seen the allowed command.
+    // The approvers may start the failover before `explain` has suggested a command in any poll. In that case, use the
+    // time when the failover was first seen running.
     let first = explained.first_command_after.or(explained.running_after);
     // Compare whole seconds, because each poll starts just after a whole second.
     let timely =
@@ -96,7 +99,8 @@ async fn approve_failover(world: &World, lost_at: BootTime, delay: Millis) -> Re
     check("the controller requests a failover", true, text);
     world.approve(&world.users.ben, id).await?;
     sleep_until_elapsed(lost_at, delay).await;
-    // If the facts changed, a new request has replaced the first one, without its approvals.
+    // If the cluster's state has changed meanwhile, the controller has replaced its first request with a new one, which
+    // has no approvals yet.
     let all = world.promotions().await?.into_iter();
     let waiting = all.filter(|it| it.state == State::Waiting && it.scope == warm_scope());
     if let Some(other) = waiting.max_by_key(|it| it.id)
@@ -132,13 +136,13 @@ async fn approve_failover(world: &World, lost_at: BootTime, delay: Millis) -> Re
 
 #[derive(Default)]
 struct ExplainSamples {
-    /// Time from the loss until `explain` first named a command.
+    /// The time from the loss of the region until `explain` first suggested a command.
     first_command_after: Option<Millis>,
-    /// Time from the loss until a promotion was first seen running.
+    /// The time from the loss of the region until a promotion was first seen running.
     running_after: Option<Millis>,
     polls: u32,
     polls_with_command: u32,
-    /// The polls that should have named a command but did not.
+    /// A description of each poll in which `explain` should have suggested a command but did not.
     gaps: Vec<String>,
 }
 
@@ -147,7 +151,7 @@ async fn poll_explain(world: &World, lost_at: BootTime, finished: &Cell<bool>) -
     let mut found = ExplainSamples::default();
     for second in 1.. {
         sleep_until_elapsed(lost_at, Millis::secs(second)).await;
-        // Check before calling `explain`, because a running promotion may finish during the call.
+        // Check for a running promotion before calling `explain`, because the promotion may finish during the call.
         if finished.get() || is_promotion_running(world).await {
             if finished.get() {
                 break;
@@ -157,7 +161,7 @@ async fn poll_explain(world: &World, lost_at: BootTime, finished: &Cell<bool>) -
         }
         let at = since(lost_at);
         if at < world.options.detection() {
-            continue; // A switchover may be offered until the lease expires.
+            continue; // Skip polls before the loss is detected, because `explain` may suggest a switchover until the lease expires.
         }
         let mut reasons = Vec::new();
         let (mut named, mut opens) = (false, false);

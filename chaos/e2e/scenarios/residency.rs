@@ -1,5 +1,6 @@
-//! Checks that cold data with a residency in Europe never leaves that region. Marked rows must appear in no file or log
-//! of the other regions, and requests to move the scope must be rejected.
+//! Checks that cold data which is restricted to the European region never leaves that region. The test imports rows
+//! with a unique marker, which must appear in no file or log of the other regions. Requests to move the scope must be
+//! rejected.
 
 use crate::Arguments;
 use crate::judge::run_case;

@@ -239,7 +239,8 @@ impl<'a> Shell<'a> {
         self.with_identity("cryptorun-node", &identity, id)
     }
 
-    /// Sets `UNIT`, `TLS` and `ID` to refer to one process or user.
+    /// Sets the shell variables `UNIT` (systemd unit), `TLS` (certificate folder) and `ID` (SPIFFE ID) for one process
+    /// or user.
     fn with_identity(mut self, unit: &str, identity: &Path, id: String) -> Self {
         self.set("UNIT", unit);
         self.set("TLS", identity.display());

@@ -133,7 +133,8 @@ async fn check_all_symbols_listed(world: &World) -> Result {
     Ok(())
 }
 
-/// Splits the symbols into two scopes with one symbol each, and adds the other regions' future second workers as peers.
+/// Splits the two symbols into two scopes with one symbol each. Also lists the other regions' second workers, which
+/// start later, as peers of each worker.
 fn split_scopes(lab: &Lab) -> Result {
     let scope =
         "  warm/alts:\n    primary: us-east-1\n    mode: approve\n    people: 2\n  warm/eu:\n";

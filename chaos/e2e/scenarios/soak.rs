@@ -43,7 +43,8 @@ pub fn use_production_options(options: &mut DemoOptions) {
     options.auto_tiers = vec![Tier::Warm, Tier::Cold];
 }
 
-/// Runs `body` on a soak's lab, with its Prometheus unless `--no-prometheus` is set.
+/// Starts a test cluster for a soak test and runs `body` on it. Also starts Prometheus, unless `--no-prometheus` is
+/// set.
 async fn run_soak(
     name: &str,
     arguments: &Arguments,

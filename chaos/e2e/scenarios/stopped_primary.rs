@@ -1,8 +1,8 @@
-//! Freezes the primary worker with SIGSTOP for longer than its lease, and resumes it into a burst of buffered venue
-//! frames. One case promotes another region meanwhile, and the other does not.
+//! Freezes the primary worker with SIGSTOP for longer than its lease, and then resumes it while a burst of venue frames
+//! is waiting in its buffers. One case promotes another region meanwhile, and the other does not.
 //!
-//! A read request waits in the frozen worker's socket, so that it is served before any timer fires. This is when the
-//! worker is most likely to claim an authority that it has lost.
+//! A read request waits in the frozen worker's socket, so that it is served before any timer fires. At that moment the
+//! worker is most likely to claim wrongly that it is still the primary.
 
 use crate::Arguments;
 use crate::judge::{self, run_case};
@@ -23,7 +23,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Allowance for signal delivery. A write within this time counts as made before the freeze.
+/// The time allowed for SIGSTOP to be delivered. A write within this time after the signal counts as made before the
+/// freeze.
 const SIGNAL_DELAY_NS: u64 = 5_000_000;
 /// The interval between reads after the worker resumes.
 const READ_EVERY: Duration = Duration::from_millis(10);
@@ -53,7 +54,7 @@ pub async fn run(arguments: &Arguments) -> Result {
     Ok(())
 }
 
-/// One freeze of a holder. Times are from `CLOCK_BOOTTIME`.
+/// The record of one freeze of a lease holder's worker. Its times come from `CLOCK_BOOTTIME`.
 struct Freeze {
     holder: String,
     /// The scopes that the worker held, with their tokens.

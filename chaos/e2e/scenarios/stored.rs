@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 /// How long the repair of a gap may take.
 const REPAIRED_WITHIN: Millis = Millis::mins(2);
-/// Covers two commits of the cold tier and their replication.
+/// How long trades may take to appear in every region's table. It allows for two table commits and their replication.
 const COMMITTED_WITHIN: Millis = Millis::mins(8);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The divisor that converts the tables' unit of 10^-18 to the 10^-8 of [`parse_units`].
@@ -27,7 +27,7 @@ type Row = (u64, u128, u128);
 /// Trades by venue and symbol, sorted by id.
 type Trades = BTreeMap<(String, String), Vec<Row>>;
 
-/// Checks that every listed trade of the span is in each region's event log exactly once.
+/// Checks that every trade that the venues list for the period `span` is in each region's event log exactly once.
 pub async fn check_event_logs(world: &World, span: &Range<WallTime>) -> Result {
     let listed = venue_trades(world, span).await?;
     let read = async |site: &Site| read_event_log(world, site, &listed).await;
@@ -35,7 +35,8 @@ pub async fn check_event_logs(world: &World, span: &Range<WallTime>) -> Result {
     Ok(())
 }
 
-/// Checks that every listed trade of the span is in each region's `trades` table exactly once, by reading its files.
+/// Checks that every trade that the venues list for the period `span` is in each region's `trades` table exactly once.
+/// Reads the table's files directly.
 pub async fn check_tables(world: &World, span: &Range<WallTime>) -> Result {
     let listed = venue_trades(world, span).await?;
     let read = async |site: &Site| read_table(world, site).await;

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 const NAME: &str = "back-and-forth";
 const SYMBOLS: [&str; 2] = ["BTC/USD", "ETH/USD"];
-/// Targets for the median write pause: on loopback, and with a 150 ms round trip.
+/// The targets for the median pause in writes during a switchover: the first applies on loopback, and the second with a
+/// 150 ms round trip.
 const MEDIAN_PAUSE_TARGET_MS: (u64, u64) = (200, 1000);
 /// The longest pause may exceed the target by this factor, because seven processes share a few cores with other load.
 const MAX_PAUSE_FACTOR: u64 = 5;

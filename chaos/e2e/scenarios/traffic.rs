@@ -20,9 +20,11 @@ const NAME: &str = "traffic";
 const RUNBOOK: &str = include_str!("../../../docs/runbooks/traffic.md");
 const REQUIRED_PROGRAMS: [&str; 6] = ["haproxy", "socat", "knotd", "keymgr", "nsupdate", "dig"];
 const ALIAS: &str = "warm.trading.test";
-/// Covers one call of a traffic driver and the polling delay.
+/// How long clients may take to be routed to a new holder. It allows for one call of the script that updates the load
+/// balancer or DNS, and for the polling delay.
 const REDIRECT_TIMEOUT: Millis = Millis::secs(5);
-/// Covers a traffic driver's longest retry or refresh interval, and one call.
+/// How long routing may stay wrong after a load balancer outage. It allows for the longest interval before the update
+/// script is called again, and for one call.
 const DRIVER_RETRY_TIMEOUT: Millis = Millis::secs(70);
 
 pub async fn run(arguments: &Arguments) -> Result {
@@ -59,7 +61,8 @@ async fn run_in_lab(world: &World) -> Result {
         switch_over(world, to).await?;
         external.check_routes_to(to, REDIRECT_TIMEOUT).await?;
     }
-    // The balancer is down during the move, so after its restart it routes wrongly until the driver retries.
+    // The load balancer is down during the switchover, so after its restart it routes to the wrong region until the
+    // script that updates it is retried.
     external.haproxy_process.kill().await?;
     let to = REGIONS[2];
     switch_over(world, to).await?;
@@ -133,7 +136,8 @@ impl ExternalServers {
         Ok(())
     }
 
-    /// Waits until HAProxy has every server except `region` in maintenance. A single successful request could be luck.
+    /// Waits until HAProxy has put every server except the one for `region` into maintenance mode. Checking one request
+    /// would not be enough, because it could reach the right server by chance.
     async fn wait_for_sole_server(&self, region: &str) -> Result {
         let socket = format!("UNIX-CONNECT:{}", self.folder.join("haproxy.sock").display());
         let states = async || {
@@ -176,7 +180,7 @@ fn haproxy_config(world: &World, folder: &Path, front: SocketAddr) -> String {
         .iter()
         .map(|site| format!("  server {} {}\n", site.name, site.worker_health));
     format!(
-        // The extra server has no address yet, which HAProxy also treats as maintenance.
+        // The placeholder server `to-come` has no address yet, so HAProxy treats it as being in maintenance too.
         "global\n  stats socket {} mode 600 level admin\ndefaults\n  mode tcp\n  timeout connect 1s\n  \
          timeout client 5s\n  timeout server 5s\nfrontend clients\n  bind {front}\n  default_backend \
          warm\nbackend warm\n  server to-come nowhere.invalid:1 init-addr none\n{}",

@@ -35,7 +35,8 @@ use tokio::time::sleep;
 const HTTP: &[u8] = b"http/1.1";
 const FRAMED: &[u8] = b"cryptorun-framed/1";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The server counts a rejection when the handshake ends, shortly after the client sees the failure.
+/// How long to wait for a rejection to appear in the metrics or the audit log. The server counts a rejection shortly
+/// after the client sees the failure.
 const REPORT_TIMEOUT: Millis = Millis::secs(3);
 const TLS_REFUSED_METRIC: &str = "cryptorun_tls_refused_total";
 const FORWARDS_REFUSED_METRIC: &str = "cryptorun_forwards_refused_total";
@@ -317,7 +318,8 @@ async fn forward_to_leader(
     let mut body = vec![1];
     serde_json::to_writer(&mut body, message)?;
     let framed = rpc::encode_opaque(FrameKind::Forward, &body)?;
-    // The header has the sender's disk id, and 0 to leave the receiver's unspecified (`docs/formats.md`).
+    // The message header holds the sender's disk id, followed by the receiver's disk id, where 0 means unspecified (see
+    // `docs/formats.md`).
     let message = [&disk.to_be_bytes()[..], &[0; 8], &framed].concat();
     let response = peers
         .call(1, lane::FORWARD, Bytes::from(message), REQUEST_TIMEOUT)

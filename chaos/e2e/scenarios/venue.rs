@@ -14,7 +14,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The offset added to a venue's trade ids for each restart of its numbering, to form the stored ids.
+/// A venue may restart its trade ids from 1. To keep stored ids unique, this offset is added to a trade's id once for
+/// each earlier restart.
 const SERIES_ID_OFFSET: u64 = 1_000_000_000_000_000;
 
 /// A trade from the venue's REST history.
@@ -71,7 +72,8 @@ impl Venue {
         Ok(http::get(self.control, "/status", REQUEST_TIMEOUT).await?)
     }
 
-    /// Returns a venue's own list of a pair's trades within `span`, with the ids converted to stored ids.
+    /// Returns a venue's own list of a pair's trades within `span`. The trade ids are converted to the ids that workers
+    /// store, which stay unique when the venue restarts its numbering.
     pub async fn listed_trades(
         &self,
         (venue, symbol): (&str, &str),

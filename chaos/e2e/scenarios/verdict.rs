@@ -38,7 +38,8 @@ pub fn begin_case(name: &str) {
     begin_part(name);
 }
 
-/// Starts another part of the same case. Earlier failures still count for the case, so its lab folder is kept.
+/// Starts another part of the current test case, under a new name. Failures in earlier parts still count for the case,
+/// so the test cluster's folder is kept for debugging.
 pub fn begin_part(name: &str) {
     name.clone_into(&mut tally().case);
     println!("\n== {name}");
@@ -85,7 +86,7 @@ pub fn check_invariant(invariant: Invariant) {
     check(invariant.name, invariant.holds, invariant.evidence);
 }
 
-/// Returns the `Ok` value, or records the error as a failed check. A check that could not run has failed.
+/// Returns the `Ok` value, or records the error as a failed check. A check that could not run counts as failed.
 pub fn ok_or_fail<T>(name: &str, result: Result<T>) -> Option<T> {
     result.inspect_err(|failure| check(name, false, failure)).ok()
 }

@@ -112,12 +112,12 @@ impl World {
         Ok(journals)
     }
 
-    /// Sends one GET request to a site's worker, as ana.
+    /// Sends one GET request to a site's worker, as the admin user ana.
     pub async fn get<T: DeserializeOwned>(&self, site: &Site, path: &str) -> Result<T> {
         Ok(self.ana().get_from_worker(&site.worker_api.to_string(), path).await?)
     }
 
-    /// Runs a CLI command as ana, and expects one of the exit `codes`.
+    /// Runs a CLI command as the admin user ana, and fails unless its exit code is one of `codes`.
     pub async fn run_cli(&self, args: &[&str], codes: &[i32]) -> Result<CommandOutput> {
         run_cli_as(self.ana(), args, codes).await
     }
@@ -143,7 +143,7 @@ impl World {
     }
 }
 
-/// Returns the body of a page of a health port, whatever its status is.
+/// Fetches `path` from a process's health port and returns the body, regardless of the HTTP status.
 pub async fn fetch_page(health: SocketAddr, path: &str) -> Result<String> {
     Ok(http::get_text(health, path, HEALTH_TIMEOUT).await?.1)
 }

@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The maximum number of writes. The log retains at least this many keys per user, and older keys cannot be looked up.
+/// The maximum number of writes. The Raft log retains at least this many idempotency keys per user, and writes with
+/// older keys cannot be verified.
 const KEYS_MAX: usize = 900;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const WRITE_TIMEOUT: Millis = Millis::secs(30);
@@ -49,12 +50,14 @@ pub struct WriteAck {
 }
 
 pub struct WriteOutcome {
-    /// `None` if no node responded in time, so that the write may or may not have been applied.
+    /// The acknowledgement, or `None` if no node responded in time. In that case the write may or may not have been
+    /// applied.
     pub ack: Option<WriteAck>,
     pub retries: usize,
 }
 
-/// Runs `act` while clients write, until it ends or the keys are used up. Returns its result and the acknowledged writes.
+/// Runs `act` while clients write in the background. The clients stop when `act` ends or when they reach `KEYS_MAX`
+/// writes. Returns the result of `act` and the acknowledged writes.
 pub async fn under_load<T>(
     world: &World,
     name: &str,
@@ -69,7 +72,8 @@ pub async fn under_load<T>(
     Ok((result, clients.into_iter().flatten().collect()))
 }
 
-/// Pauses `warm/eu` for `pause`, with `key` as the reason and as the idempotency key. Tries the nodes in turn.
+/// Makes one test write: a request to pause the scope `warm/eu` for the duration `pause`. `key` is both the pause's
+/// reason and the idempotency key. Tries the nodes in turn.
 ///
 /// Fails if a node refuses the write.
 pub async fn write(

@@ -1,4 +1,5 @@
-//! Imports nine days of simulated trades into a demo started with `--hold`, so that every factor has a value.
+//! Imports nine days of simulated trades into a demo started with `--hold`, so that there is enough history to compute
+//! every analytics factor.
 
 use super::DemoError;
 use super::layout::{Lab, USERS};
@@ -11,7 +12,8 @@ const MINUTE_MS: u64 = 60_000;
 const HISTORY_MS: u64 = 9 * 24 * 60 * MINUTE_MS;
 const MEAN_TRADE_INTERVAL_MS: u64 = 15 * MINUTE_MS;
 
-/// Imports a random walk that ends at each source's first live trade. Skips pairs that have not traded.
+/// For each venue and symbol, imports a random walk of prices that ends at the first live trade. Skips pairs that have
+/// not traded.
 pub async fn import(lab: &Lab) -> Result<(), DemoError> {
     let ana = Operator::new(lab, USERS[0])?;
     let failed = |reason: String| {

@@ -79,7 +79,7 @@ pub async fn serve_until_shutdown(lab: &Lab, options: &DemoOptions, shutdown: &S
     }
 }
 
-/// Starts the first user's console, and returns the address that it prints.
+/// Starts the web console as the first demo user, and returns the process and the address that it prints.
 async fn start_console(lab: &Lab) -> Result<(Child, String), DemoError> {
     let failed = |error: std::io::Error| DemoError::cannot_start("cannot start the console", error);
     let log = std::fs::File::create(lab.folder.join("logs/console.log")).map_err(failed)?;
@@ -118,7 +118,7 @@ fn write_files(lab: &Lab, options: &DemoOptions, console: Option<String>) -> std
         console,
     };
     let text = serde_json::to_string_pretty(&file).map_err(std::io::Error::other)?;
-    // Restrict the file to its owner, because the console's address contains its token.
+    // Make the file readable only by its owner, because the web console's address contains its access token.
     let mut file = OpenOptions::new();
     file.write(true).create(true).truncate(true).mode(0o600);
     file.open(lab.folder.join("demo.json"))?.write_all(text.as_bytes())

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 /// The regions, in the order of their node ids.
 pub const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
 pub const USERS: [&str; 3] = ["ana", "ben", "eve"];
-/// The service that may hold the application scope of the same name.
+/// The name of the demo's application service, which may hold the lease of the scope `app/scanner`.
 pub const SERVICE: &str = "scanner";
 /// The cluster name in every certificate.
 pub const CLUSTER: &str = "demo";
@@ -42,7 +42,7 @@ pub const BASE_PORT: u16 = 17_400;
 pub const RELEASED_PAIRS: u16 = 2;
 /// The size of a lab's port block.
 pub const PORT_COUNT: u16 = 64;
-/// The position in the block of the first port that the lab itself never uses.
+/// The offset, within the lab's port block, of the first spare port that is left for additional servers.
 const SPARE_PORTS_OFFSET: u16 = 50;
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 const LOG_BYTES_MAX: u64 = 16 << 20;
@@ -86,14 +86,15 @@ pub struct Lab {
     pub routes: Vec<RouteSettings>,
     /// The number of leaf certificates issued.
     pub certificates: usize,
-    /// The address of the API that `cryptorun lab` calls.
+    /// The address of the demo's control API, which `cryptorun lab` calls.
     pub control: SocketAddr,
     pub venue_control: Option<SocketAddr>,
     pub namespaces: Option<Namespaces>,
     /// The processes to run, in start order.
     plan: Vec<ChildSettings>,
     stop: CancellationToken,
-    /// The task that relays the links. Its ports are free once it has finished.
+    /// The task that relays traffic over the simulated links between regions. The relay ports are free once the task
+    /// has finished.
     wan_task: Mutex<Option<JoinHandle<()>>>,
 }
 

@@ -20,7 +20,8 @@ use cryptorun_platform::clock::{Clock, SystemClock};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many times to poll the nodes' state hashes. All three nodes are at the same log index only briefly.
+/// How many times to poll the nodes' state hashes. Many polls are needed, because the three nodes are at the same log
+/// index only briefly.
 const HASH_POLL_ATTEMPTS: u32 = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const AUDIT_READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -100,7 +101,8 @@ fn invariant(name: &'static str, holds: bool, evidence: String) -> Invariant {
     Invariant { name, holds, evidence }
 }
 
-/// Returns an invariant that holds if there are no `violations`. Its evidence is `if_none`, or `label` and their list.
+/// Builds a check result that passes if there are no `violations`. Its evidence text is `if_none` on success, and
+/// otherwise `label` followed by the violations.
 fn no_violations(
     name: &'static str,
     label: &str,
@@ -114,9 +116,9 @@ fn no_violations(
     }
 }
 
-/// Returns the visible ranges of all sinks, each with its region.
+/// Returns the ranges of records that each sink made visible to readers, each with the sink's region.
 ///
-/// Writes that were moved to a fork are excluded: they lay beyond the start of the next epoch, so they were never
+/// Writes that were later moved to a fork are excluded: they lay beyond the start of the next epoch, so they were never
 /// accepted.
 pub fn accepted_ranges<'a>(
     journals: impl IntoIterator<Item = (&'a String, &'a Journal)>,
@@ -199,7 +201,7 @@ fn promotions_had_two_approvals(evidence: &ProofEvidence) -> Invariant {
     let is_manual_scope = |id: &ScopeId| {
         evidence.status.scopes.iter().any(|scope| scope.scope == *id && scope.mode != Mode::Auto)
     };
-    // Only the controller moves a scope in mode `auto` without approvals.
+    // A promotion needs approvals unless the controller requested it for a scope in mode `auto`.
     let needs_approval = |p: &&PromotionStatus| {
         is_manual_scope(&p.promotion.scope) || p.promotion.requester != Actor::Controller
     };
@@ -247,7 +249,7 @@ fn forks_are_kept(evidence: &ProofEvidence) -> Invariant {
     no_violations("forks are kept", "not kept: ", missing, text)
 }
 
-/// Checks that the possible loss was known for every promotion that granted a lease.
+/// Checks that the amount of data that could be lost was known for every promotion that granted a lease.
 fn promotion_loss_was_known(evidence: &ProofEvidence) -> Invariant {
     let promotions = evidence.promotions.iter().map(|p| &p.promotion);
     let unknown = promotions.filter(|p| p.is_past_grant() && !p.loss.known).map(|p| p.id);

@@ -28,7 +28,7 @@ const EXIT_UNREACHABLE: i32 = 4;
 
 /// How long the demo waits for latencies to meet their targets.
 const LATENCY_TARGET_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time within which the busy pairs trade once the feeds are live.
+/// The two busy pairs each have a trade within this time after the feeds go live.
 const FIRST_TRADES_WITHIN: Duration = Duration::from_secs(1);
 
 /// One row of `cryptorun slo -o json`.
@@ -282,7 +282,8 @@ impl Scenario<'_> {
 
     async fn replication(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "replication";
-        // The holder's first batch is written at once, and may be older than most pairs' first trades.
+        // Wait for candles that are newer than the first trades. The holder writes its first batch at once, possibly
+        // before most pairs have traded.
         let live_since = now() + FIRST_TRADES_WITHIN;
         self.poll_until(STAGE, "candles of the live feeds", Millis::secs(90), async |ana| {
             let (asked, status) = (now(), ana.status().await?);
@@ -302,7 +303,8 @@ impl Scenario<'_> {
             .collect();
         let mut lines = vec![format!("warm {}", ages.join(" · "))];
         let mut missed = Vec::new();
-        // With the default timers, the first table commit, and so its service level, takes three minutes.
+        // Skip the service levels with the default timers, because the cold tier's level is first measured after a
+        // table commit, which takes three minutes.
         if self.options.tables && !self.options.shipped_timers {
             let levels = self.service_levels(STAGE).await?;
             missed = levels.iter().filter(|it| !it.is_met()).map(ServiceLevel::to_string).collect();
@@ -316,8 +318,8 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Waits until every service level is met. A latency that stays above its target is eventually returned as it is,
-    /// because the cause may be an overloaded machine.
+    /// Waits until every service level is met, and returns the levels. After a timeout, a latency above its target is
+    /// accepted and returned too, because the cause may be an overloaded machine.
     async fn service_levels(&self, stage: &'static str) -> Result<Vec<ServiceLevel>, DemoError> {
         let started = now();
         self.poll_until(stage, "every service level", Millis::mins(2), async |ana| {

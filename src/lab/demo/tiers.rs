@@ -157,7 +157,7 @@ pub fn table_files(table: &Path) -> std::io::Result<Vec<(PathBuf, Hash)>> {
     let log = std::fs::read_dir(table.join("_delta_log"))?;
     let mut log: Vec<PathBuf> =
         log.map(|found| Ok(found?.path())).collect::<std::io::Result<_>>()?;
-    log.sort(); // By version; a checkpoint sorts before the log entry of the same version.
+    log.sort(); // Sort the log files by version. A checkpoint sorts before the log entry of the same version.
     let of = |path: &PathBuf, ending: &str| path.to_string_lossy().ends_with(ending);
     let last = log.iter().rposition(|path| of(path, ".checkpoint.parquet"));
     let mut files = BTreeMap::new();
@@ -187,10 +187,11 @@ pub fn read_trades(table: &Path) -> Result<Vec<trades::TableTrade>> {
     Ok(rows)
 }
 
-/// For each region, the head hash of a table's log and the number of missing files.
+/// For each region, the hash of the newest entry in a table's log, and the number of missing files.
 type Heads = BTreeMap<RegionName, (Hash, u64)>;
 
-/// Checks that, at a common version of each table, all regions have the same log head and no missing files.
+/// Checks that, at a common version of each table, all regions have the same hash of the newest log entry and no
+/// missing files.
 #[boxed]
 pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "history is the same everywhere";

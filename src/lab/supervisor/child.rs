@@ -193,7 +193,8 @@ impl Child {
         Ok(())
     }
 
-    /// Sends SIGTERM, then SIGKILL after the grace period, and waits for the exit. Requires the state `Gone`.
+    /// Sends SIGTERM, then SIGKILL after the grace period, and waits for the exit. The desired state must already be
+    /// `Gone`, so that the process is not restarted.
     pub async fn stop(&self) {
         if self.terminate().is_ok() {
             let ended = tokio::time::timeout(self.settings.grace, self.wait_for_exit()).await;

@@ -95,7 +95,7 @@ async fn a_killed_child_is_started_again_unless_it_is_kept_down() {
 async fn shutdown_stops_frozen_and_unresponsive_children_and_their_descendants() {
     let world = new_fixture();
     let stubborn = "trap '' TERM; sleep 1000 & echo child $!; while :; do sleep 1; done";
-    let grace = Duration::from_millis(100); // This child ignores SIGTERM.
+    let grace = Duration::from_millis(100); // Use a short grace period, because this child ignores SIGTERM.
     world.supervisor.start(ChildSettings { grace, ..shell("stubborn", stubborn) }).await.unwrap();
     world.supervisor.start(shell("frozen", ENDLESS_SCRIPT)).await.unwrap();
     let log = world.status_of("stubborn").log;

@@ -103,7 +103,7 @@ pub fn cost(path: &str, params: &Params) -> Cost<'static> {
 
 async fn pairs(State(shared): State<Arc<SimulatorState>>) -> Response {
     let pair = |(pair, listing_status): (Pair, PairListingStatus)| {
-        // A delisted pair stays in the list as `BREAK`.
+        // Binance keeps a delisted pair in its list, with the status `BREAK`.
         let status = match listing_status {
             PairListingStatus::Trading => "TRADING",
             PairListingStatus::Suspended => "HALT",

@@ -1,8 +1,8 @@
 //! A simulated order book, its top levels as a subscriber sees them, and Kraken's checksum of those levels.
 //!
-//! Invariant: a subscriber that starts from [`SimulatedBook::top_levels`], applies every [`difference`] in order and
-//! truncates to its depth after each one has exactly the book's top levels. A level that better levels push out is
-//! therefore not deleted explicitly, and a level that comes back is sent again.
+//! Invariant: a subscriber has exactly the book's top levels if it starts from [`SimulatedBook::top_levels`], applies
+//! every [`difference`] in order, and truncates to its depth after each. A price level that is pushed beyond the
+//! subscriber's depth is therefore not deleted explicitly, and is sent again if it comes back.
 
 use std::collections::BTreeMap;
 

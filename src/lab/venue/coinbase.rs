@@ -90,7 +90,8 @@ impl SimulatorSession {
         Ok(())
     }
 
-    /// Wraps an event in a frame with the next sequence number. A frame that a fault drops still uses its number.
+    /// Wraps an event in a frame with the next sequence number. If a fault drops the frame, its number is still used
+    /// up, so the client sees a gap.
     pub(super) fn sequenced_frame(&mut self, channel: &str, event: Value, at_us: u64) -> String {
         self.sequence += 1;
         json!({ "channel": channel, "client_id": "", "timestamp": rfc3339(at_us),

@@ -15,7 +15,8 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// Creates a generator. Its random sequence restarts with the simulator, because a book has no history to preserve.
+    /// Creates a generator. Its random sequence starts over when the simulator restarts, which is harmless because
+    /// clients cannot query an order book's history.
     pub fn new(seed: u64, levels: usize) -> Self {
         Self { seed, random_count: 0, levels }
     }
@@ -64,7 +65,8 @@ impl Generator {
             let qty = self.random_qty();
             book.set(side, (price, qty));
         }
-        // Allow 10 % of extra levels before truncating, to avoid a refill at each step.
+        // Allow 10 % more levels than the target before truncating, so that the book does not need to be refilled at
+        // every step.
         if book.len(side) > self.levels + self.levels / 10 {
             book.truncate(self.levels);
         }
@@ -150,7 +152,7 @@ mod tests {
                 assert_eq!(after.bids.len(), depth);
             }
             assert_eq!(whole.top_levels(usize::MAX), book.top_levels(usize::MAX));
-            // Changes may cancel out within a step; nearly all are visible.
+            // A step may have no visible effect because its changes cancel out, but this must be rare.
             assert!(quiet < 30, "{quiet} of 3000 steps changed nothing at depth {depth}");
         }
     }

@@ -14,7 +14,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 pub const CONNECTION_LIMIT: Limit = Limit::new("kraken connections", 150, 600);
-/// Kraken does not publish this limit; its users hit it at 15 to 20 messages a second.
+/// The rate limit for WebSocket messages. Kraken does not publish this limit, but its users reach it at 15 to 20
+/// messages a second.
 const MESSAGE_LIMIT: Limit = Limit::new("kraken messages", 15, 1);
 const SYMBOLS_MAX: usize = 64;
 
@@ -132,7 +133,7 @@ impl SimulatorSession {
                 self.send_market_data(VenueChannel::Book, 0, snapshot).await?;
             }
         } else {
-            let wanted = params.snapshot.unwrap_or(false); // Kraken's documented default for trades; books default to true.
+            let wanted = params.snapshot.unwrap_or(false); // Kraken sends no trade snapshot unless the client asks for one. For books, the default is to send a snapshot.
             let result = json!({"channel": "trade", "snapshot": wanted, "symbol": symbol});
             self.send_response(envelope.accepted("subscribe", result)).await?;
             let (trades, last) = self.market.recent_trades(pair);

@@ -13,7 +13,7 @@ use std::time::Duration;
 const IN_FLIGHT_MAX: Duration = Duration::from_secs(2);
 /// Binance's shortest ban for a client that ignores a 429 response.
 const BAN_DURATION: Duration = Duration::from_secs(120);
-/// The number of sliding windows at which expired ones are pruned.
+/// When the limiter tracks this many sliding windows, it removes the expired ones.
 const WINDOWS_MAX: usize = 10_000;
 
 /// A rate limit: a total of at most `weight` within any `window`.
@@ -45,7 +45,8 @@ pub struct VenueRateLimiter {
 
 #[derive(Default)]
 struct Usage {
-    /// For each limit and key, the weights spent and the times at which they leave the window.
+    /// The recent requests for each limit name and key. Each entry holds the time when the request leaves the sliding
+    /// window, and the request's weight.
     windows: BTreeMap<(&'static str, String), VecDeque<(BootTime, u32)>>,
     /// For each venue, an injected rate limit fault: its end time, and whether it is a ban.
     injected: BTreeMap<Exchange, (BootTime, bool)>,
@@ -59,7 +60,8 @@ impl VenueRateLimiter {
         Self { clock, state: Mutex::default() }
     }
 
-    /// Spends `weight` of a limit that is counted per `key`, or returns how long the client has to wait.
+    /// Charges `weight` against the rate limit, which is counted separately for each `key`. If the limit would be
+    /// exceeded, returns how long the client has to wait.
     pub fn spend(&self, limit: Limit, key: &str, weight: u32) -> Result<(), Duration> {
         let (now, mut usage) = (self.clock.boot(), self.lock());
         if usage.windows.len() >= WINDOWS_MAX {
@@ -77,7 +79,8 @@ impl VenueRateLimiter {
         Err(wait)
     }
 
-    /// Admits a REST request that costs `weight` of a limit that is counted per client and `subject`.
+    /// Admits or rejects a REST request that costs `weight` of `limit`. The limit is counted separately for each client
+    /// and `subject`, such as a pair or a route.
     pub fn admit_request(
         &self,
         exchange: Exchange,

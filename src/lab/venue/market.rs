@@ -4,7 +4,7 @@
 //! 1. A snapshot and its step number are read under the lock that also guards publishing, so a subscriber that discards
 //!    frames up to that number sees no gap and no duplicate.
 //! 2. All subscribers receive the same trades with the same ids.
-//! 3. No event carries a timestamp until every trade up to that time has been published, unless a fault withholds the
+//! 3. An event with a given timestamp is published only after every trade up to that time, unless a fault withholds the
 //!    trade.
 
 mod faults;
@@ -34,7 +34,8 @@ const TRADES_PER_FRAME: usize = 100;
 /// The maximum number of overdue trades to publish after the process was suspended. Older ones appear only in the REST
 /// history, as at an exchange whose gateway hung while its matching engine kept running.
 const LATE_TRADES_MAX: u64 = 2_000;
-/// The longest sleep between two advances, because faults expire by the clock and the wall clock may jump.
+/// The longest sleep between two checks for due events. It is limited because faults expire at a set time, and because
+/// the wall clock may jump.
 const SLEEP_MAX_US: u64 = 100_000;
 /// The number of trades in a subscription's snapshot.
 pub const SNAPSHOT_TRADES: u64 = 50;
@@ -71,7 +72,8 @@ pub struct TradeListRow {
 }
 
 impl TradeListRow {
-    /// Renders the trade with `render`, and makes its `qty_field` unparsable if the row is bad.
+    /// Converts the trade to JSON with `render`. If a fault has corrupted this row, replaces the field `qty_field` with
+    /// an unparsable quantity.
     pub fn to_json(&self, qty_field: &str, render: impl Fn(&SimulatedTrade) -> Value) -> Value {
         let mut row = render(&self.trade);
         if self.is_bad {
@@ -130,7 +132,7 @@ impl SimulatedMarket {
         listed.map(|it| (it.pair, it.listing_status)).collect()
     }
 
-    /// Returns the pair index `found` if this venue lists that pair.
+    /// Returns the pair index in `found` if this venue lists that pair, and otherwise `None`.
     pub fn listed(&self, found: Option<usize>) -> Option<usize> {
         let state = self.lock();
         found.filter(|index| {
@@ -138,7 +140,7 @@ impl SimulatedMarket {
         })
     }
 
-    /// Returns the pair index `found` if this venue accepts subscriptions to that pair.
+    /// Returns the pair index in `found` if this venue accepts subscriptions to that pair, and otherwise `None`.
     pub fn subscribable(&self, found: Option<usize>) -> Option<usize> {
         let (state, now_us) = (self.lock(), self.now_us());
         let is_open = |it: &ListedPair| {
@@ -180,24 +182,26 @@ impl SimulatedMarket {
         (SimulatedBookSnapshot { pair: listed.pair, window, step: listed.step, at_us }, token)
     }
 
-    /// Returns the schedule number of the last published trade.
+    /// Returns the position in the trade schedule of the pair's last published trade.
     pub fn last_published(&self, index: usize) -> u64 {
         let mut state = self.lock();
         self.advance_locked(&mut state);
         state.pairs[index].published
     }
 
-    /// Returns the schedule number of the first trade at or after time `us`.
+    /// Returns the position in the trade schedule of the pair's first trade at or after the time `us`.
     pub fn first_at(&self, index: usize, us: u64) -> u64 {
         self.lock().pairs[index].schedule.last_at(us.saturating_sub(1).min(self.now_us())) + 1
     }
 
-    /// Returns the schedule number of the first trade in the current id series whose id is at least `id`.
+    /// Returns the position in the trade schedule of the first trade whose id is at least `id`. Ignores trades from
+    /// before the last restart of the ids.
     pub fn first_from_id(&self, index: usize, id: u64) -> u64 {
         self.lock().pairs[index].numbering.first_from(id)
     }
 
-    /// Returns the published trades in `numbers`, including those that clients can no longer fetch.
+    /// Returns the published trades at the schedule positions `numbers`, including trades that clients can no longer
+    /// fetch.
     pub fn rows(&self, index: usize, numbers: Range<u64>) -> Vec<TradeListRow> {
         let end = numbers.end.min(self.last_published(index) + 1);
         let listed = &self.lock().pairs[index];
@@ -206,20 +210,22 @@ impl SimulatedMarket {
         (numbers.start.max(1)..end).map(row).collect()
     }
 
-    /// Returns the oldest `limit` trades in `numbers` that clients can still fetch, oldest first.
+    /// Returns the oldest `limit` trades at the schedule positions `numbers` that clients can still fetch, oldest
+    /// first.
     pub fn oldest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<TradeListRow> {
         let Range { start, end } = self.still_listed(index, numbers);
         self.rows(index, start..end.min(start.saturating_add(limit)))
     }
 
-    /// Returns the newest `limit` trades in `numbers` that clients can still fetch, oldest first.
+    /// Returns the newest `limit` trades at the schedule positions `numbers` that clients can still fetch, oldest
+    /// first.
     pub fn newest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<TradeListRow> {
         let Range { start, end } = self.still_listed(index, numbers);
         self.rows(index, start.max(end.saturating_sub(limit))..end)
     }
 
-    /// Narrows `numbers` to the trades that clients can still fetch. Only Kraken, which pages by time, lists trades
-    /// from before a restart of its ids.
+    /// Narrows the range of schedule positions `numbers` to the trades that clients can still fetch. After a restart of
+    /// the trade ids, only Kraken still lists the earlier trades, because it pages by time.
     fn still_listed(&self, index: usize, numbers: Range<u64>) -> Range<u64> {
         let oldest =
             if self.exchange == Exchange::Kraken { 1 } else { self.first_from_id(index, 1) };
@@ -227,7 +233,8 @@ impl SimulatedMarket {
         start..numbers.end.min(self.last_published(index) + 1)
     }
 
-    /// Returns the trades for a subscription's snapshot, and the schedule number of the last trade that it covers.
+    /// Returns the trades for a subscription's snapshot, and the position in the trade schedule of the last trade that
+    /// the snapshot covers.
     pub fn recent_trades(&self, index: usize) -> (Vec<SimulatedTrade>, u64) {
         let last = self.last_published(index);
         let rows = self.newest_rows(index, 1..last + 1, SNAPSHOT_TRADES);
@@ -259,7 +266,8 @@ impl SimulatedMarket {
         self.end_faults(state, now_us);
         self.publish_trades(state, now_us);
         for index in 0..state.pairs.len() {
-            // The clock has millisecond resolution, and a fast book has several steps per millisecond.
+            // Loop, because the clock has millisecond resolution and a busy order book may have several updates due in
+            // one millisecond.
             while state.pairs[index].next_step_us <= now_us
                 && self.is_book_active(state, &state.pairs[index])
             {

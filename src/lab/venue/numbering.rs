@@ -2,7 +2,7 @@
 //!
 //! Ids equal numbers until a fault skips some ids, or restarts them from 1 and so begins a new series.
 
-/// A run of consecutive ids, which begins with `id` at the trade `number`.
+/// A run of trades with consecutive ids. It begins at the schedule position `number`, whose trade has the id `id`.
 #[derive(Clone, Copy, Debug)]
 struct IdRun {
     number: u64,
@@ -23,24 +23,26 @@ impl Default for Numbering {
 }
 
 impl Numbering {
-    /// Returns the series and the id of a trade.
+    /// Returns how often the ids had restarted before the trade at schedule position `number`, and that trade's id.
     pub fn id(&self, number: u64) -> (u32, u64) {
         let run = self.runs.iter().rfind(|run| run.number <= number);
         run.map_or((0, 0), |run| (run.series, run.id + (number - run.number)))
     }
 
-    /// Skips `ids` ids before trade `number`. `number` must not precede that of an earlier skip or restart.
+    /// Leaves `ids` ids unused before the trade at schedule position `number`. That position must not precede the
+    /// position of an earlier skip or restart.
     pub fn skip(&mut self, number: u64, ids: u64) {
         let (series, id) = self.id(number);
         self.runs.push(IdRun { number, series, id: id + ids });
     }
 
-    /// Starts a new series in which trade `number` has the id 1.
+    /// Restarts the ids, so that the trade at schedule position `number` has the id 1.
     pub fn restart(&mut self, number: u64) {
         self.runs.push(IdRun { number, series: self.id(number).0 + 1, id: 1 });
     }
 
-    /// Returns the number of the first trade in the newest series whose id is at least `id`.
+    /// Returns the schedule position of the first trade whose id is at least `id`. Ignores trades from before the last
+    /// restart of the ids.
     pub fn first_from(&self, id: u64) -> u64 {
         let newest = self.id(u64::MAX / 2).0;
         let ends = self.runs.iter().skip(1).map(|run| run.number).chain([u64::MAX]);

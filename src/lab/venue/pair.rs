@@ -29,7 +29,7 @@ pub const REST_PRICE_DECIMALS: u8 = 5;
 
 pub const PAIRS_MAX: usize = 1000;
 
-/// All pairs: the real ones first, then fictional ones. A market uses as many as it is configured for, from the start.
+/// All pairs: the real ones first, then fictional ones. A market that is configured for N pairs uses the first N.
 pub static PAIRS: LazyLock<Vec<Pair>> = LazyLock::new(|| {
     REAL_PAIRS.into_iter().chain((REAL_PAIRS.len()..PAIRS_MAX).map(fictional_pair)).collect()
 });

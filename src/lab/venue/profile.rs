@@ -18,7 +18,8 @@ const TAIL_FROM: usize = 6;
 /// The number of pairs in a simulated market and their activity. It must not change when the simulator is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarketShape {
-    /// Activity as in the module's table, with the trade rate multiplied by `busy`.
+    /// A few busy pairs and many rarely traded ones, as listed in this module's documentation. The trade rate is
+    /// multiplied by `busy`.
     Realistic { pairs: usize, busy: u32 },
     /// Every pair is traded at every venue, at the same rates.
     Uniform { pairs: usize, activity: Activity },
@@ -65,7 +66,8 @@ impl MarketShape {
         if pair < TAIL_FROM || matches!(self, Self::Uniform { .. }) {
             return PairListingStatus::Trading;
         }
-        // The venues' offsets are three apart, so each pair trades at three or more venues.
+        // Each venue shifts this pattern by three pairs, so a pair is absent, delisted or suspended at no more than one
+        // venue.
         match (pair + 3 * exchange as usize) % 24 {
             0 => PairListingStatus::Absent,
             1 => PairListingStatus::Delisted,

@@ -19,7 +19,8 @@ use std::sync::Arc;
 
 pub type Params = BTreeMap<String, String>;
 
-/// A request's cost: the rate limit, the subject that it is counted for in addition to the client, and the weight.
+/// The rate limit cost of a request: the limit that applies, an extra key (such as a pair or route) under which the
+/// client's usage is counted, and the request's weight.
 pub type Cost<'a> = (Limit, &'a str, u32);
 
 /// The unparsable quantity that a fault puts into a trade.
@@ -41,7 +42,8 @@ pub fn number_param(params: &Params, key: &str) -> Option<u64> {
     params.get(key)?.parse().ok()
 }
 
-/// Returns the schedule numbers of the trades whose ids are above `before` and below `after`.
+/// Returns the positions in the trade schedule of the trades whose ids are above the query parameter `before` and below
+/// the query parameter `after`.
 pub fn between_ids(market: &SimulatedMarket, index: usize, params: &Params) -> Range<u64> {
     let first = number_param(params, "before").map_or(0, |id| id.saturating_add(1));
     let end = number_param(params, "after").unwrap_or(u64::MAX);
@@ -75,7 +77,8 @@ async fn apply_faults_and_limits(
     let admit = |client: &String| shared.limits.admit_request(exchange, client, cost);
     match params.get("client").map_or(Ok(()), admit) {
         Ok(()) => {
-            // Take the `Date` before reading the rows, so that it is never later than the data, even on a slow machine.
+            // Compute the `Date` header before reading the rows, so that it is never later than the data, even on a
+            // slow machine.
             let date = http_date(shared.clock.wall().0 * 1_000);
             ([(DATE, date)], next.run(request).await).into_response()
         }

@@ -32,7 +32,7 @@ pub struct SimulatedTrade {
     /// The venue's trade id. It equals `number` unless a fault has changed the numbering.
     pub id: u64,
     pub at_us: u64,
-    /// Nanoseconds after `at_us`, which only Kraken's REST API shows.
+    /// The nanosecond part of the trade's time, in addition to `at_us`. Only Kraken's REST API shows it.
     pub nanos: u64,
     /// The price as a fixed-point integer with `price_decimals` decimals.
     pub price: i64,
@@ -113,7 +113,8 @@ impl TradeSchedule {
         let reach = if sweep { place as i64 } else { 0 };
         let (mid, price_decimals) = self.mid(at_us);
         let draw = seeded_hash(self.seed, 6, id);
-        // Choose the magnitude first and then the value, which gives many small trades and few large ones.
+        // Choose the quantity's order of magnitude first and then its value, which gives many small trades and few
+        // large ones.
         let size = 1i64 << (12 + draw % 16);
         SimulatedTrade {
             number: id,
@@ -171,7 +172,8 @@ pub struct PriceWalk {
 }
 
 impl PriceWalk {
-    /// The noise layers, each as log2 of its period in milliseconds: from 256 ms to about three days.
+    /// The layers of noise that make up the price. Each is given as log2 of its period in milliseconds, from 256 ms to
+    /// about three days.
     const LEVELS: std::ops::RangeInclusive<u32> = 8..=28;
 
     /// Creates a price series that stays within about ±6 % of `anchor`.
@@ -185,7 +187,7 @@ impl PriceWalk {
         let mut sum = 0i64;
         for level in Self::LEVELS {
             let below = Self::LEVELS.end() - level;
-            let half_step = if below % 2 == 1 { 181 } else { 256 }; // 181/256 ≈ 1/√2
+            let half_step = if below % 2 == 1 { 181 } else { 256 }; // The factor 181/256 approximates 1/√2, the amplitude ratio between adjacent layers.
             let reach = (top * half_step / 256) >> (below / 2);
             let cell = ms >> level;
             let within = (ms & ((1 << level) - 1)) as i64;

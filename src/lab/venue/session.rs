@@ -53,7 +53,7 @@ pub type SessionResult<T = ()> = Result<T, SessionCloseReason>;
 
 pub struct BookSubscription {
     pub depth: usize,
-    /// The last book step that was sent.
+    /// The number of the last order book update that was sent.
     step: u64,
     _token: Arc<()>,
 }
@@ -66,7 +66,7 @@ pub struct SimulatorSession {
     client: SimulatorClient,
     pub number: u64,
     pub books: BTreeMap<usize, BookSubscription>,
-    /// For each subscribed pair, the schedule number of the last trade that was sent.
+    /// For each subscribed pair, the position in the trade schedule of the last trade that was sent.
     pub trades: BTreeMap<usize, u64>,
     /// Whether the client subscribed to Kraken's instruments or to Coinbase's heartbeats.
     pub has_status_subscription: bool,
@@ -257,7 +257,8 @@ impl SimulatorSession {
         })
     }
 
-    /// Sends all pending events, and returns the market time that they cover, for a response's timestamp.
+    /// Sends all pending market events to the client. Returns the market time up to which events have been sent, which
+    /// is safe to use as a response's timestamp.
     pub async fn catch_up(&mut self) -> SessionResult<u64> {
         let at_us = self.market.advance();
         loop {
@@ -312,7 +313,8 @@ impl SimulatorSession {
             }
             _ => return Ok(()),
         };
-        // A bad book must fail the check that its venue offers: the checksum, the sequence ids, or bid below ask.
+        // While a bad book fault is active, the frame must fail the venue's own integrity check: Kraken's checksum,
+        // Binance's and OKX's sequence ids, or, for Coinbase, the rule that bids are below asks.
         let is_bad = self.market.has_bad_book(frame.index);
         let claimed_before = before + u64::from(is_bad);
         let text = match self.client.exchange {

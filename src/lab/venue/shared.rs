@@ -60,7 +60,8 @@ impl<'a> OpenConnectionGuard<'a> {
     pub fn new(shared: &'a SimulatorState) -> Self {
         shared.connections.fetch_add(1, Ordering::Relaxed);
         let nth = shared.connections_total.fetch_add(1, Ordering::Relaxed);
-        // Kraken's connection ids are large and unordered. Every JSON parser can represent 53 bits exactly.
+        // Imitate Kraken's connection ids, which are large and unordered. Keep only 53 bits, so that every JSON parser
+        // can represent the id exactly.
         Self { shared, number: seeded_hash(shared.seed, 10, nth) >> 11 }
     }
 }

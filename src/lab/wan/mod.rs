@@ -177,7 +177,8 @@ async fn serve_route(
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
             Some(_) = connections.join_next() => continue,
-            // At the limit, the accept backlog fills and further clients hang, as behind an overloaded firewall.
+            // At the connection limit, stop accepting. The accept backlog then fills and further clients hang, as they
+            // would behind an overloaded firewall.
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
         };
         match accepted {

@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The path's current conditions, which all its connections see change atomically.
+/// The current delay, bandwidth and cut state of one direction of a link. They change atomically for all of its
+/// connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
     delay: Duration,

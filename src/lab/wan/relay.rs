@@ -103,7 +103,7 @@ async fn try_relay(
     wait_for_arrival(&paths.back, &mut timer, paths.back.now() + paths.back.delay()).await?;
     let Some(far) = far else {
         collecting.abort();
-        return reset(near_write); // Pass on the target's refusal.
+        return reset(near_write); // The target refused the connection, so reset the client's connection too.
     };
     far.set_nodelay(true)?;
     let (far_read, far_write) = far.into_split();
@@ -129,7 +129,8 @@ async fn client_gave_up(ended: &CancellationToken, there: &WanPath) {
     }
 }
 
-/// Waits until `due`. If the path is cut by then, waits until one delay after it heals.
+/// Waits until the arrival time `due`. If the link is cut at that time, waits until it heals and then for one more
+/// one-way delay.
 async fn wait_for_arrival(path: &WanPath, timer: &mut Timer, mut due: BootTime) -> io::Result<()> {
     loop {
         timer.sleep(due - path.now()).await?;
@@ -198,7 +199,7 @@ async fn deliver_chunks(
             Payload::Bytes(bytes) => {
                 path.held_bytes.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
                 if to.write_all(&bytes).await.is_err() {
-                    return; // The receiver is gone; the opposite direction reports that to the sender.
+                    return; // The receiver has gone. The relay for the opposite direction reports this to the sender.
                 }
                 path.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             }
@@ -222,7 +223,8 @@ fn reset(half: OwnedWriteHalf) -> io::Result<()> {
     lingers
 }
 
-/// A guard that subtracts undelivered bytes from the path's count of held bytes when a connection ends.
+/// A guard that subtracts a connection's undelivered bytes from the link's count of buffered bytes when the connection
+/// ends.
 struct HeldBytesGuard<'a> {
     path: Arc<WanPath>,
     rest: &'a mut mpsc::Receiver<Chunk>,

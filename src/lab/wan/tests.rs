@@ -100,7 +100,8 @@ async fn a_round_trip_is_never_shorter_than_configured() {
     expect(&mut near, "x").await;
     assert!(clock.boot() - before >= RTT * 2, "a connection costs a round trip of its own");
 
-    // This checks only the lower bound; `cryptorun-bench links` measures the excess delay.
+    // Check only that a round trip takes at least the configured time. `cryptorun-bench links` measures how much longer
+    // it takes.
     for _ in 0..10 {
         let before = clock.boot();
         near.write_all(b"x").await.unwrap();

@@ -55,7 +55,8 @@ async fn ensure_reported(world: &World) -> Result {
     let status = world.status().await?;
     let bad = |found: &&Diagnosis| matches!(found.class, Class::ClockBad { .. });
     let found = status.diagnoses.iter().find(bad);
-    // The second line of `status` omits unconfirmed and informational diagnoses.
+    // Wait until the diagnosis is confirmed and severe enough to page, because the summary line of `status` omits
+    // unconfirmed and informational diagnoses.
     let shown = |found: &Diagnosis| found.confirmed && found.severity == Severity::Page;
     ensure(found.is_some_and(shown), diagnostics(&status))
 }

@@ -16,7 +16,7 @@ const LINK_CUT: &str = include_str!("../../../../docs/runbooks/link-cut.md");
 /// The scope's initial primary region. The switchover moves the scope to [`TARGET`].
 const HOME: &str = REGIONS[0];
 const TARGET: &str = REGIONS[1];
-/// Covers the failure detection time and the delay until the failure is reported.
+/// The timeout for detecting a failure. It includes the delay until the failure is reported.
 const DETECTION_TIMEOUT: Millis = Millis::secs(90);
 
 pub async fn run(world: &World) -> Result {
@@ -29,7 +29,7 @@ pub async fn run(world: &World) -> Result {
     isolate_region(world).await
 }
 
-/// Loses the switchover's target region, fails over, and then brings the region back.
+/// Simulates the loss of the switchover's target region, fails over, and then brings the region back.
 async fn lose_region(world: &World) -> Result {
     // Freeze the region instead of killing it: when it resumes it writes briefly, and those writes become a fork.
     world.freeze(TARGET)?;

@@ -35,7 +35,8 @@ pub async fn run(world: &World) -> Result {
     let book = Runbook::new(world, NAME, RUNBOOK).with_path("BACKUP", "recovered");
     book.follow(&["Procedure", "Verification"]).await?;
     check_token_increased(world, &before).await?;
-    // Look for the writes in the audit log, which is restored. Idempotency keys are lost with the old Raft log.
+    // Look for the writes in the restored audit log. They cannot be looked up by idempotency key, because the keys are
+    // lost with the old Raft log.
     let audit = world.audit().await?.entries;
     let keys = acknowledged.keys().map(String::as_str);
     let lost = keys.filter(|key| !audit.iter().any(|entry| entry.detail.contains(key)));

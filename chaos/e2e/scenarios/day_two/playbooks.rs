@@ -11,10 +11,10 @@ use cryptorun_lab::probe::{Result, ensure, wait_for};
 
 const FEED_FAILS: &str = include_str!("../../../../docs/runbooks/feed-fails.md");
 const LOST_COPY: &str = include_str!("../../../../docs/runbooks/lost-copy.md");
-/// The scope's initial primary region. It loses its copy after the scope has moved to [`TARGET`].
+/// The scope's initial primary region. This region loses its copy of the data after the scope has moved to [`TARGET`].
 const HOME: &str = REGIONS[0];
 const TARGET: &str = REGIONS[1];
-/// Long enough to follow the runbook while the feed is still stalled.
+/// How long the feed is stalled, which leaves enough time to follow the runbook during the stall.
 const STALL_DURATION: Millis = Millis::secs(60);
 const DIAGNOSIS_TIMEOUT: Millis = Millis::secs(50);
 

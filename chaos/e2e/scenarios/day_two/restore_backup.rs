@@ -12,7 +12,8 @@ const RUNBOOK: &str = include_str!("../../../../docs/runbooks/restore-backup.md"
 pub async fn run(world: &World) -> Result {
     let book = Runbook::new(world, NAME, RUNBOOK).with_path("BACKUP", "backup");
     book.follow(&["Take a backup"]).await?;
-    // Issue a token after the backup. The restored cluster does not know this token, but must still outrank it.
+    // Switch over, so that a fencing token is issued after the backup. The restored cluster does not know this token,
+    // but must still issue higher ones.
     world.switch_over("us-west-2").await?;
     let before = world.baseline().await?;
     book.follow(&["Procedure", "Verification"]).await?;

@@ -32,7 +32,7 @@ pub async fn import_without_followers(trial: &mut Trial<'_>) -> Result {
     for site in followers() {
         trial.stop_worker(site, KillSignal::Kill).await?;
     }
-    // Once the followers' sessions have expired, the holder's directive lists no peer.
+    // Wait until the followers' sessions have expired. The control plane then gives the holder no peer to replicate to.
     let alone = wait_for("the followers' sessions expired", HANG_TIMEOUT, async || {
         let status = world.ana().run_cli(&["replication", "status"]).await?.stdout;
         let is_down = |site: &Site| status.contains(&format!("worker_down {}", site.name));
@@ -53,7 +53,7 @@ pub async fn import_survives_failover(trial: &mut Trial<'_>) -> Result {
     world.run_cli(&["cold", "import", &file, "--source", IMPORTED_SOURCE], &[0]).await?;
     trial.stop_worker(trial.holder, KillSignal::Kill).await?;
     expect_audited(trial, "import", "SOL/USD").await;
-    // Wait for the lease to expire. An earlier request would start by draining the dead holder.
+    // Wait for the lease to expire. A failover requested earlier would first try to drain the dead holder.
     let vacant = wait_for("the lease expired", HANG_TIMEOUT, async || {
         let status = world.ana().status().await?;
         ensure(scope_of(&status, &trial.scope).is_some_and(|it| it.holder.is_none()), "still held")

@@ -1,6 +1,7 @@
-//! Injections that pick a random target, hold their fault for a while, and measure its effect.
+//! Fault injections that pick a random target, keep the fault active for a while, and measure its effect.
 //!
-//! Every injection returns evidence of its effect, because a fault without an effect tests nothing. The caller heals.
+//! Every injection returns evidence of its effect, because a fault without an effect tests nothing. The caller must
+//! undo the fault afterwards.
 
 use super::Trial;
 use crate::world::{Disk, HEALTH_TIMEOUT, World, is_done, is_partitioned};
@@ -31,7 +32,7 @@ const FLAP_COUNT: u64 = 6;
 const DISK_FULL: &str = "No space left on device";
 /// A clock rate error just below the 1 % that leases tolerate.
 const CLOCK_DRIFT_PPM: i64 = 9000;
-/// The time that a clock offset needs to appear in the regions' reports.
+/// How long it takes for a clock offset to appear in the regions' health reports.
 const OFFSET_REPORT_DELAY: Millis = Millis::secs(8);
 
 /// The measured effect of one injection.
@@ -229,7 +230,7 @@ pub async fn shift_wall_clock(Trial { world, .. }: &Trial<'_>) -> Result<Effect>
         let others = regions.iter().filter(|region| region.region.as_str() != site.name);
         let reports = others.filter_map(|region| region.report.as_ref());
         let measured = reports.filter_map(|r| r.offsets.get(site.name).map(|o| o.ms));
-        // Use the smaller of the offsets that the two other regions measure.
+        // Use the smaller of the clock offsets that the two other regions measure.
         let offset = measured.min_by_key(|offset| offset.abs()).unwrap_or(0);
         if (offset - by).abs() < (seen - by).abs() {
             seen = offset;
@@ -307,7 +308,7 @@ async fn fill_disk(world: &World, disk: &Disk) -> Result<Effect> {
 }
 
 async fn kill(world: &World, target: &str) -> Result<Effect> {
-    // Kill at a random point in the batch and renewal cycles.
+    // Wait for a random time, so that the kill hits a random point in the cycles of batch writes and lease renewals.
     sleep(Duration::from_millis(world.random.below(1000))).await;
     let (killed, ends) = (now(), restart(world, target, KillSignal::Kill).await?);
     let text = format!("{}, all up after {}", ends.join("; "), since(killed));
@@ -363,7 +364,8 @@ async fn cut(world: &World, a: &str, b: Option<&str>, direction: Direction) -> R
     Ok(Effect::new(target, flowed > 0 && leaked == 0, text))
 }
 
-/// Polls a process whose packets are being dropped, for the duration of a fault. It must report partition mode.
+/// Polls the health endpoint of a process whose packets are being dropped. The fault counts as effective if the process
+/// reports partition mode.
 async fn watch_partition_mode(
     world: &World,
     site: &Site,

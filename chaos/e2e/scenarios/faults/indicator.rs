@@ -29,26 +29,27 @@ const ERROR_LABELS: [&str; 9] = [
 pub enum Indicator {
     /// An objective in `cryptorun slo` exceeds its warning threshold.
     Slo(Objective),
-    /// The watched worker's breach timer for this objective is running. Readable while its region is isolated.
+    /// The monitored worker's metric `cryptorun_slo_breach_seconds` is above zero for this objective. The metric can be
+    /// read even while the worker's region is isolated.
     Breach(Objective),
-    /// A validation check fails in the watched region.
+    /// A data validation check fails in the monitored region.
     Fails(Check),
-    /// The watched worker counts an error with this `check` label.
+    /// The monitored worker's error counter with this `check` label increases.
     Errors(&'static str),
     /// A command exits with code 1.
     Command(&'static [&'static str]),
 }
 
-/// The state of an indicator, with the evidence.
+/// The state of a health indicator. Each variant holds the observed value as text.
 pub enum Reading {
     Green(String),
     Red(String),
-    /// Inconclusive or not measured.
+    /// The indicator is inconclusive or was not measured.
     Unknown(String),
 }
 
 impl Indicator {
-    /// Returns the indicators that some row of the fault table must cover.
+    /// Returns the indicators that must each be triggered by at least one fault in the fault table.
     pub fn required() -> Vec<Self> {
         let objectives = Objective::ALL.map(Self::Slo).into_iter();
         objectives
@@ -83,7 +84,8 @@ impl Indicator {
         }
     }
 
-    /// Returns evidence that the indicator is red, or has been since the row began.
+    /// Returns evidence that the indicator shows a problem now, or has shown one since the fault was injected. Fails
+    /// otherwise.
     pub async fn has_fired(self, trial: &Trial<'_>) -> Result<String> {
         let evidence = match self.read(trial).await? {
             Reading::Red(evidence) => return Ok(evidence),
@@ -108,7 +110,7 @@ impl fmt::Display for Indicator {
     }
 }
 
-/// Returns the watched worker's error counts by label. Fails if the labels differ from [`ERROR_LABELS`].
+/// Returns the monitored worker's error counts by label. Fails if the labels differ from [`ERROR_LABELS`].
 pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>> {
     let page = fetch_page(trial.watched.worker_health, "/metrics").await?;
     let sample = |line: &str| {

@@ -1,4 +1,4 @@
-//! The signals that a row of the fault table can expect: a diagnosis, indicators and alerts.
+//! The symptoms that a fault is expected to cause: a diagnosis, failing health indicators, and alerts.
 
 use super::{Indicator, Trial};
 use cryptorun_core::machine::diagnose::Class;
@@ -8,23 +8,23 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::Site;
 use cryptorun_lab::protocol::Exchange;
 
-/// The expected diagnosis class. It must name [`Trial::replica`], or that region's link to [`Trial::third`], unless the
-/// variant says otherwise.
+/// The diagnosis that a fault is expected to cause. Unless a variant says otherwise, the diagnosis must name the region
+/// [`Trial::replica`], or that region's link to [`Trial::third_region`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Diagnosed {
     Nothing,
     LinkCut,
-    /// The link from the replica to the holder.
+    /// The link is cut only in the direction from the replica's region to the holder's region.
     OneWayLink,
     Flapping,
     RegionLost,
-    /// The holder's worker.
+    /// The worker that holds the scope's lease is lost.
     HolderLost,
     Overloaded,
     SlowDisk,
     ClockBad,
     ProviderDegradedLocal,
-    /// A venue, in all regions.
+    /// A venue's feed is down in all regions.
     ProviderOutage,
 }
 
@@ -70,16 +70,16 @@ impl Diagnosed {
 
 /// The indicators that must fire under a fault, and clear afterwards.
 pub struct Indicators {
-    /// The tier of the global scope that is damaged.
+    /// The tier whose `global` scope the fault damages.
     pub tier: Tier,
-    /// The indicators, in the order in which they are awaited.
+    /// The indicators that must show a problem, in the order in which the test waits for them.
     pub red: Vec<Indicator>,
     /// Whether the indicators are read in the holder's region instead of the replica's.
     pub at_holder: bool,
     pub within: Millis,
-    /// Whether the lab needs all four venues.
+    /// Whether the test cluster must simulate all four venues.
     pub all_venues: bool,
-    /// Whether `--quick` skips this row.
+    /// Whether the fault takes so long that `--quick` skips it.
     pub is_slow: bool,
 }
 
@@ -97,7 +97,7 @@ pub struct Alerts {
     pub duration: Millis,
     /// The alert that must fire: its name, followed by its class, venue and cause where it has them.
     pub fires: Option<&'static str>,
-    /// Other alerts that fire legitimately in some runs.
+    /// Other alerts that are allowed to fire, because the fault causes them in some runs.
     pub may_fire: &'static [&'static str],
     /// The venues and pairs whose quotes may become stale. `None` means all pairs of the venue.
     pub may_be_stale: Vec<(Exchange, Option<&'static str>)>,

@@ -20,13 +20,15 @@ const QUARANTINED_OFFSET_MS: i64 = 12_000;
 const SYNC_DELAY_MS: u64 = 1500;
 /// How long a flapping link stays cut, and how long it then stays up.
 const FLAP_INTERVAL: Millis = Millis::secs(5);
-/// A round trip above the 200 ms warning threshold that the lab's leases still tolerate.
+/// A round-trip time that exceeds the 200 ms warning threshold, but is short enough for the test cluster to keep its
+/// leases.
 const SLOW_RTT_US: u64 = 260_000;
-/// Longer than the warm tier's 90 s warning threshold.
+/// The length of a feed stall that exceeds the warm tier's 90 s warning threshold.
 const LONG_STALL: Millis = Millis::secs(105);
-/// Longer than a worker's timeout for a silent feed.
+/// The length of a feed stall that exceeds a worker's timeout for a silent feed.
 const SHORT_STALL: Millis = Millis::secs(40);
-/// Long enough for one poll of the venue's trade list, one scrape, and an alert rule's `for` period.
+/// A fault duration that allows for one poll of the venue's trade list, one Prometheus scrape, and an alert rule's
+/// `for` period.
 const LONG_MS: u64 = 170_000;
 const SHORT_MS: u64 = 70_000;
 const MAINTENANCE_MS: u64 = 100_000;
@@ -90,7 +92,7 @@ fn diagnosed() -> Vec<Fault> {
             .diagnosed_as(Diagnosed::ProviderDegradedLocal),
         Fault::new("provider_outage", async move |it| it.world.venue.stall(None, silence).await)
             .diagnosed_as(Diagnosed::ProviderOutage),
-        // The last row of its lab, because its evidence persists for a minute.
+        // This fault must run last in its test cluster, because the signs of overload persist for a minute.
         Fault::periodic("overloaded", starve_node_of_cpu).diagnosed_as(Diagnosed::Overloaded),
         Fault::new("one_way_link", async |it| it.cut_replica_from(it.holder, Direction::AToB))
             .diagnosed_as(Diagnosed::OneWayLink),
@@ -109,7 +111,7 @@ fn hot_tier() -> Vec<Fault> {
             it.world.set_round_trip(REGIONS[1], REGIONS[2], SLOW_RTT_US)
         })
         .raises(Indicators::of(Hot, &[Slo(Objective::RoundTrip)])),
-        // The nodes' clocks still agree.
+        // Only the worker's clock is changed, so the nodes' clocks still agree.
         Fault::new("worker clock ahead", async |it| {
             it.world.skew_clock(&it.replica_worker(), 0, 2_000)
         })
@@ -142,7 +144,8 @@ fn cold_tier() -> Vec<Fault> {
         ])),
         Fault::new("flipped bit in a table's log", cold::flip_bit_in_log)
             .raises(of(&[Fails(Check::Storage)])),
-        // This lab has no hot scope, so the worker's first scope reports the check.
+        // This test cluster has no hot scope, so the event log check is reported under the worker's first scope, which
+        // is a warm scope.
         Fault::new("flipped bit in the event log", cold::flip_bit_in_event_log)
             .raises(Indicators::of(Warm, &[Fails(Check::EventLog)])),
         Fault::new("file lost everywhere and marked lost", cold::delete_everywhere)
@@ -155,7 +158,7 @@ fn cold_tier() -> Vec<Fault> {
     ]
 }
 
-/// Damaged candles, and stopped or isolated workers.
+/// Returns the faults that damage candles, or that stop or isolate workers.
 fn warm_tier() -> Vec<Fault> {
     let of = |red: &[Indicator]| Indicators::of(Warm, red);
     let isolated = of(&[

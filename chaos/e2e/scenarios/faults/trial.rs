@@ -1,4 +1,4 @@
-//! One run of a row of the fault table: the regions that it targets, its state, and operations that rows share.
+//! The state of one test of a fault, including the regions that it targets, and helper operations that faults share.
 
 use super::warm::EditedCandle;
 use super::{Effect, Fault};
@@ -26,13 +26,13 @@ const HOLDER_TIMEOUT: Millis = Millis::secs(20);
 
 pub struct Trial<'a> {
     pub world: &'a World,
-    /// The name of the row.
+    /// The name of the fault under test.
     pub name: &'static str,
-    /// `cold/global` for a row that damages the cold tier, and otherwise `warm/global`.
+    /// The scope under test: `cold/global` if the fault damages the cold tier, and otherwise `warm/global`.
     pub scope: ScopeId,
-    /// The scope's holder when the row began.
+    /// The region that held the scope's lease when the test of this fault began.
     pub holder: &'a Site,
-    /// The first other region. It is never eu-west-1, whose `warm/eu` has no other copy.
+    /// The first region other than the holder. This is never eu-west-1, which has the only copy of the scope `warm/eu`.
     pub replica: &'a Site,
     /// The region that is neither `holder` nor `replica`.
     pub third: &'a Site,
@@ -41,7 +41,8 @@ pub struct Trial<'a> {
     pub injected_at: BootTime,
     /// The result of a fault that measures its own effect.
     pub effect: Option<Effect>,
-    /// The baseline counts for `Indicator::Errors`.
+    /// The worker's earlier error counts, by label. An error count indicator fires when its count rises above this
+    /// baseline.
     pub error_counts: BTreeMap<String, u64>,
     pub candle: Option<EditedCandle>,
     /// The history file that was damaged, relative to its table.
@@ -112,7 +113,8 @@ impl<'a> Trial<'a> {
         Ok(format!("{} {}: {}", entry.actor, entry.action, entry.detail))
     }
 
-    /// Records that this row makes a region's worker unavailable, which justifies a promotion request.
+    /// Records that this fault makes a region's worker unavailable, so that a promotion request during the outage
+    /// counts as justified.
     pub fn begin_outage(&self, site: &Site) {
         self.world.outages.begin(site.name, self.name);
     }
@@ -142,7 +144,7 @@ impl<'a> Trial<'a> {
         Ok(changed?)
     }
 
-    /// Returns the folder of the row's scope in a region's data folder.
+    /// Returns the folder of the scope under test, within a region's data folder.
     pub fn scope_folder(&self, site: &Site) -> PathBuf {
         let folder = format!("{}-{}", self.scope.tier.as_str(), self.scope.group.as_str());
         self.world.lab.folder.join(site.worker_process_name()).join(folder)

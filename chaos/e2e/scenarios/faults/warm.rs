@@ -14,10 +14,11 @@ use std::fs;
 use tokio::time::sleep;
 
 const SYMBOL: &str = "BTC/USD";
-/// Selects Kraken's candle for one minute. Kraken has the lowest venue code.
+/// The SQL condition that selects Kraken's candle for one minute. It relies on Kraken having the lowest venue code.
 const ROW_KEY: &str =
     "venue = (SELECT min(venue) FROM candle) AND symbol = 'BTC/USD' AND open_us = ?1";
-/// Byte offset of open, high, low and close in a stored row, after the venue, the symbol, two times and two scales.
+/// The byte offset of the open, high, low and close prices in a stored row. They follow the venue, the symbol, two
+/// timestamps and two decimal scales.
 const PRICES_OFFSET: usize = 2 + SYMBOL.len() + 16 + 2;
 const CLOSE_INDEX: usize = 3;
 const CACHE_MISSES: usize = 200;
@@ -28,7 +29,8 @@ pub struct EditedCandle {
     stored: Vec<u8>,
 }
 
-/// Multiplies a replica's close by ten without updating the checksum, and switches over to that replica.
+/// Multiplies the closing price of a replica's candle by ten without updating the checksum, and switches over to that
+/// replica.
 pub async fn edit_and_switch_over(trial: &mut Trial<'_>) -> Result {
     let mut row = choose_candle(trial).await?;
     let checksum = checksum(&row);
@@ -55,7 +57,8 @@ pub async fn forge_in_replica(trial: &mut Trial<'_>) -> Result {
 /// Forges the same candle in every copy, so that only the trades, the cache and the other venues contradict it.
 pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result {
     choose_candle(trial).await?;
-    // Venues are compared on their newest closed minute, which must last until the next scheduled validation.
+    // The validation compares venues on their newest closed minute. Edit the candle early in a minute, so that it is
+    // still the newest at the next scheduled validation.
     wait_for_second(10..20).await;
     let row = double_prices(choose_candle(trial).await?);
     trial.world.lab.sites.iter().try_for_each(|site| write_row(trial, site, &row, checksum(&row)))
@@ -133,7 +136,8 @@ pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result {
     trial.world.heal()
 }
 
-/// Waits until the previous minute is closed in every region, reads it through each cache, and returns its bytes.
+/// Chooses the previous minute's candle for editing, and returns its stored bytes. First waits until every region
+/// serves the candle as closed, which also reads it through each region's cache.
 async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>> {
     let world = trial.world;
     let closed = wait_for("a closed candle", HANG_TIMEOUT, async || {

@@ -27,7 +27,7 @@ pub async fn run(arguments: &Arguments) -> Result {
         ..LabConfig::default()
     };
     run_case(&config, "many pairs", arguments, async |world| {
-        // A reconnect queues a request for every quiet pair.
+        // Force a reconnect, which makes each worker queue a request to the venue for every pair without recent trades.
         world.venue.inject_fault(&VenueFault::Disconnect { client: None }).await?;
         let took = join_all(Exchange::ALL.map(|it| repair_time(world, it))).await;
         for (exchange, took) in Exchange::ALL.into_iter().zip(took) {
@@ -40,7 +40,8 @@ pub async fn run(arguments: &Arguments) -> Result {
     .await
 }
 
-/// Withholds trades from all regions. Returns the time from the next trade until a region has them.
+/// Withholds trades from all regions. Returns how long a region needs to repair the gap, measured from the first trade
+/// after the gap.
 async fn repair_time(world: &World, exchange: Exchange) -> Result<Millis> {
     let (venue, site, source) = (&world.venue, &world.lab.sites[0], (exchange.name(), SYMBOL));
     let listed_from = async |from: WallTime| {

@@ -32,7 +32,8 @@ pub async fn approve_all(world: &World, finished: &Cell<bool>) -> Vec<Controller
             }
             if p.state == State::Waiting {
                 for user in [&world.users.ben, &world.users.eve] {
-                    // Approval can fail if the promotion's facts change. The controller then makes a new request.
+                    // Ignore errors. An approval can fail if the cluster's state has changed since the request, and the
+                    // controller then makes a new request.
                     let _ = world.approve(user, p.id).await;
                 }
             }

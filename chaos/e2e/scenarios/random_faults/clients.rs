@@ -1,4 +1,5 @@
-//! Background clients that write and read one register through the API. The register is the reason text of a pause.
+//! Background clients that write and read one shared value (a register) through the API. The value is stored as the
+//! reason text of a pause of the scope `warm/eu`.
 //!
 //! Each write is retried under one idempotency key until it gets a response. Acknowledged writes are later verified on
 //! every node, and all operations are recorded for the linearizability check.
@@ -20,7 +21,8 @@ pub const CLIENTS: usize = 4;
 const OPERATION_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a write is retried before its outcome is recorded as unknown.
 const WRITE_TIMEOUT: Millis = Millis::secs(40);
-/// The duration of each pause, long enough that the register's value does not expire during a run.
+/// How long each write pauses the scope. The written value is the pause's reason, so the pause must not expire during a
+/// run.
 const PAUSE_DURATION: Millis = Millis::mins(600);
 const CONCURRENT_LOOKUPS: usize = 12;
 
@@ -88,7 +90,7 @@ async fn write(world: &World, n: usize, turn: usize, log: &ClientLog) {
 async fn read(world: &World, n: usize, turn: usize, log: &ClientLog) {
     let (begun, endpoint) = (now(), (n + turn) % REGIONS.len());
     let response = world.ana().get_from_node::<Status>(endpoint, "/v1/status").await;
-    // A failed read does not constrain the history.
+    // A failed read is not recorded, because it says nothing about linearizability.
     let Ok(status) = response else { return };
     let Some(scope) = scope_of(&status, &warm_eu()) else { return };
     let value = scope.pause.as_ref().map(|pause| pause.reason.clone());

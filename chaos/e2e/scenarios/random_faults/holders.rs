@@ -1,8 +1,8 @@
-//! Measures the real-time gap between consecutive holders of a scope, from the lease spans that workers report and the
-//! times when their processes ended.
+//! Measures the real-time gap between consecutive lease holders of a scope. The inputs are the periods in which each
+//! worker believed that it held the lease, and the times when worker processes ended.
 //!
-//! Spans are polled continuously, because a killed worker loses its own. After an expired lease the gap must be at
-//! least the guard interval. After a released lease the next holder may start at once, but must not overlap.
+//! Workers are polled continuously, because a killed worker forgets its periods. After an expired lease the gap must be
+//! at least the guard interval. After a released lease the next holder may start at once, but must not overlap.
 
 use crate::verdict::{check, note};
 use crate::world::{WorkerExit, World, warm_eu};

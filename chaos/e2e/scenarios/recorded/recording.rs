@@ -23,7 +23,7 @@ pub struct Recording {
     pub symbols: BTreeSet<String>,
     /// The venue's list of pairs.
     pub listing: String,
-    /// Binance's REST snapshots, by pair.
+    /// Binance's order book snapshots from its REST API, by pair.
     pub books: BTreeMap<String, Value>,
     pub frames: Vec<Frame>,
 }
@@ -91,7 +91,8 @@ impl Samples<'_> {
         let file: Value =
             serde_json::from_str(&self.read("python-kraken-sdk/orderbook-v1.json.gz")?)?;
         let frames = items(&file["init"]).chain(items(&file["updates"])).collect();
-        // The two protocol versions format prices with different decimals, so the v1 pair needs its own name.
+        // Kraken's two protocol versions format prices with different decimals, so the v1 recording is replayed under a
+        // separate pair name.
         spread(frames).try_for_each(|(at, frame)| kraken.add_v1(at, frame, Some("BTCV1/USD")))?;
         for pair in ["xdg-usd", "luna-eur", "gst-eur"] {
             let text = self.read(&format!("gocryptotrader/kraken-v1-{pair}.jsonl"))?;
@@ -212,7 +213,8 @@ impl Samples<'_> {
         Ok(recording)
     }
 
-    /// Returns the received frames of a cryptofeed file, each with its relative position from 0 to 1.
+    /// Returns the received frames in a capture file of the `cryptofeed` library. Each frame comes with its relative
+    /// time in the recording, from 0 to 1.
     fn received(&self, name: &str) -> Result<Vec<(f64, Value)>> {
         let frame = |line: &str| {
             let (time, text) = line.split_once(": ")?;
@@ -226,7 +228,8 @@ impl Samples<'_> {
         Ok(frames.into_iter().map(|(at, frame)| ((at - first) / (last - first), frame)).collect())
     }
 
-    /// Returns the URLs and bodies of a cryptofeed file's REST responses. Fails if there are none.
+    /// Returns the URLs and bodies of the REST responses in a capture file of the `cryptofeed` library. Fails if there
+    /// are none.
     fn responses(&self, name: &str) -> Result<Vec<(String, Value)>> {
         let response = |line: &str| {
             let (url, rest) = line.split_once(" -> ")?;
@@ -305,7 +308,7 @@ impl KrakenBooks {
     }
 }
 
-/// Assigns evenly spaced positions to frames that have no receive time.
+/// Assigns evenly spaced relative times, from 0 to 1, to frames that were recorded without a receive time.
 fn spread<T>(frames: Vec<T>) -> impl Iterator<Item = (f64, T)> {
     let count = frames.len() as f64;
     frames.into_iter().enumerate().map(move |(index, frame)| (index as f64 / count, frame))

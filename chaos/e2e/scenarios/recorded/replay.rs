@@ -25,7 +25,7 @@ use tokio_tungstenite::tungstenite::handshake::server::{Request, Response};
 
 /// Time for the lab to start before playback begins.
 const START_DELAY: Millis = Millis::secs(10);
-/// The playback time of every recording: six batches of the warm tier.
+/// How long the playback of every recording takes. This equals six batch intervals of the warm tier.
 const PLAYBACK_DURATION: Millis = Millis::secs(120);
 const TICK: Duration = Duration::from_millis(20);
 const TICKS_PER_HEARTBEAT: u64 = 50;
@@ -36,7 +36,7 @@ pub struct Replay {
     pub rest: SocketAddr,
     /// When the servers started. Playback times are relative to it.
     loaded: WallTime,
-    /// By client and venue: how often each frame with a checksum was sent.
+    /// How often each frame with a checksum was sent, keyed by client and venue, and then by the frame's index.
     sent: Mutex<BTreeMap<(String, Exchange), BTreeMap<usize, u64>>>,
 }
 
@@ -95,7 +95,7 @@ impl Replay {
             .replace(RFC3339_PLACEHOLDER, &rfc3339(ms * 1_000))
     }
 
-    /// Returns a pair's trades so far, joined by commas.
+    /// Returns the trades of a pair that have been played back so far, as comma-separated JSON values.
     fn rows(&self, exchange: Exchange, pair: &str) -> String {
         let frames = self.recording(exchange).into_iter().flat_map(|it| &it.frames);
         let past = frames.filter(|it| it.pair == pair && self.due(it) <= SystemClock.wall());
@@ -173,7 +173,7 @@ struct Subscriber<'a> {
     replay: &'a Replay,
     recording: &'a Recording,
     client: String,
-    /// By subscription: the index of the next frame to consider.
+    /// The index of the next frame to consider sending, for each subscribed channel and pair.
     next: BTreeMap<(VenueChannel, String), usize>,
     /// The sequence number of the next Coinbase frame.
     sequence: u64,

@@ -17,7 +17,8 @@ use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::{Clock, SystemClock};
 
 const PRIMARY: &str = "us-east-1";
-/// Places the kill between the cold tier's first and second commits.
+/// How long after the start the primary region is killed. This falls between the cold tier's first and second table
+/// commits.
 const KILLED_AFTER: Millis = Millis::secs(230);
 const DOWN_FOR: Millis = Millis::mins(3);
 /// The time allowed for a failover, in addition to the detection time.

@@ -14,7 +14,8 @@ use cryptorun_lab::probe::{OrFail, Result};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use std::collections::BTreeSet;
 
-/// An excluded pair is retried within five minutes, and `CryptorunTradesLost` also fires for five minutes.
+/// How long alerts may take to clear. A worker retries a pair that it has set aside within five minutes, and the alert
+/// `CryptorunTradesLost` also keeps firing for five minutes.
 const ALERTS_CLEAR_TIMEOUT: Millis = Millis::mins(7);
 
 pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {

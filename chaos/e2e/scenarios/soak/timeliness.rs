@@ -13,7 +13,8 @@ use std::ops::Range;
 use tokio::time::sleep;
 
 const COMPLETE_WITHIN: Millis = Millis::secs(60);
-/// The request is sent this long before the deadline, so that the response arrives in time.
+/// Candles are requested this long before they are due to be complete, so that the response arrives before that
+/// deadline.
 const READ_MARGIN: Millis = Millis::secs(1);
 const MIN_TIMELY_PERCENT: usize = 99;
 /// A pair with at most this many trades in a minute counts as quiet.
@@ -28,7 +29,7 @@ pub struct Timeliness {
 }
 
 impl Timeliness {
-    /// Checks the candles of each minute that starts and reaches its deadline within the next `span`.
+    /// Checks the candles of every minute that both starts and is due to be complete within the next `span`.
     pub(super) async fn measure(world: &World, span: Millis) -> Result<Self> {
         let (begun, mut counted) = (SystemClock.wall(), Self::default());
         for start in (begun.0.next_multiple_of(MINUTE_MS)..).step_by(MINUTE_MS as usize) {

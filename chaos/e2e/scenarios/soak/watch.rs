@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Shorter than Prometheus' evaluation interval, and not a divisor of the batch interval.
+/// The time between samples. It is shorter than Prometheus' evaluation interval, and does not divide the batch interval
+/// evenly.
 const SAMPLE_EVERY: Duration = Duration::from_secs(3);
 const PROGRESS_EVERY: Millis = Millis::mins(5);
 
@@ -73,7 +74,8 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Checks that no problem is left `within` this time. The fault lasted for the first `fault_duration` of the watch.
+    /// Checks that all alerts and diagnoses clear before the timeout `within`. `fault_duration` is how long the fault
+    /// lasted from the start of monitoring, and is used to report the recovery time.
     pub async fn check_clears(&mut self, fault_duration: Millis, within: Millis) {
         let begun = now();
         self.sample().await;
@@ -111,7 +113,8 @@ impl<'a> Watch<'a> {
         next.await;
     }
 
-    /// Runs a command with `--check` and returns its output. `explain` shortens the output of a failure.
+    /// Runs a CLI command with `--check` and returns its output. A failure is recorded, with the output summarized by
+    /// the function `explain`.
     async fn check(&mut self, words: &[&str], explain: fn(&str) -> Option<String>) -> String {
         let (name, words) = (words.join(" "), [words, &["--check", "-o", "json"]].concat());
         let (out, failure) = match self.world.ana().run_cli(&words).await {
@@ -159,7 +162,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// Formats the sightings whose name satisfies `is_wanted`.
+/// Formats each recorded problem whose name satisfies `is_wanted`, with the time and details of its first occurrence.
 pub fn format_sightings(sightings: &Sightings, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let wanted = sightings.iter().filter(|(name, _)| is_wanted(name));
     wanted.map(|(name, first)| format!("{name} ({first})")).collect()

@@ -10,7 +10,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Enough for a few minutes of data, including preallocated segments.
+/// The size of each small disk, which is enough for a few minutes of data, including preallocated segment files.
 const SIZE: &str = "size=512m";
 const CHUNK_BYTES: usize = 1 << 20;
 const FILLER_FILE: &str = "filler";

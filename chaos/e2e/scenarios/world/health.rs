@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 pub const RECOVERY_TIMEOUT: Millis = Millis::secs(60);
 /// Sinks count as caught up if their positions differ by at most this many records, which may be in flight.
 const MAX_RECORD_LAG: u64 = 3;
-/// Reports are sent at most once a second, and every five seconds if nothing changes.
+/// The maximum age of a health report that still counts as fresh. Reports are sent at most once a second, and every
+/// five seconds if nothing changes.
 const REPORT_AGE_MAX: Millis = Millis::secs(6);
 
 /// A snapshot of the cluster before an action, for comparison afterwards.
@@ -60,13 +61,14 @@ impl World {
         wait_for("a healthy cluster", RECOVERY_TIMEOUT, probe).await.map(|()| since(before.at))
     }
 
-    /// Like [`Self::wait_until_healthy`], for a fault that has just been healed: only reports from now on count.
+    /// Waits until the cluster is healthy after a fault has just been healed. Unlike [`Self::wait_until_healthy`], it
+    /// ignores health reports that were made before this call.
     pub async fn wait_for_recovery(&self, before: Baseline) -> Result<Millis> {
         self.wait_until_healthy(&Baseline { at: now(), ..before }).await
     }
 
     /// Succeeds if all processes respond, all feeds are live, and every sink is caught up and has advanced since
-    /// `before`. Only reports made after `before` count.
+    /// `before`. Health reports that are older than `before` are ignored.
     pub(super) async fn ensure_healthy(&self, before: &Baseline) -> Result {
         for process in self.lab.supervisor.status() {
             ensure(process.pid.is_some(), format!("{} is not running", process.name))?;

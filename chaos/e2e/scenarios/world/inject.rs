@@ -1,6 +1,6 @@
-//! The primitives that all faults of processes, links, clocks and disks are made of.
+//! The basic operations from which all faults of processes, links, clocks and disks are built.
 //!
-//! A primitive whose effect lasts also records how to undo it, for [`World::heal`]. Faults of the venue are in
+//! An operation with a lasting effect also records how to undo it, for [`World::heal`]. Faults of the venue are in
 //! `venue.rs`, and end by themselves.
 
 use super::disks::Disks;
@@ -34,14 +34,14 @@ impl World {
         self.send_signal(target, signal, false)
     }
 
-    /// Kills a process or a region, and keeps it down until it is healed.
+    /// Kills a process or a region, and prevents its restart until [`World::heal`] is called.
     pub fn keep_down(&self, target: &str, signal: KillSignal) -> Result {
         self.send_signal(target, signal, true)?;
         let target = target.to_owned();
         self.on_heal(move |world| Ok(world.lab.supervisor.start_again(&target).map(drop)?))
     }
 
-    /// Like [`Self::keep_down`] for one process, and waits until it has exited.
+    /// Kills one process, prevents its restart until [`World::heal`] is called, and waits until it has exited.
     pub async fn stop_process(&self, process: &str, signal: KillSignal) -> Result {
         self.keep_down(process, signal)?;
         self.lab.supervisor.wait_until(process, |it| it.state == ProcessState::Down).await?;
@@ -123,7 +123,7 @@ impl World {
         self.skew_clock(&site.worker_process_name(), 0, wall_ms)
     }
 
-    /// Delays every sync of a process by `by_ms`.
+    /// Delays every disk sync (such as `fsync`) of a process by `by_ms`.
     pub fn slow_syncs(&self, process: &str, by_ms: u64) -> Result {
         self.shim()?.slow_syncs(process, by_ms)?;
         let process = process.to_owned();

@@ -25,11 +25,11 @@ pub struct LabConfig<'a> {
     pub limits: &'a [(&'a str, &'a str)],
     /// The network namespaces to run the regions in. One node and one worker then also get a small disk.
     pub namespaces: Option<Namespaces>,
-    /// The library to preload into every node and worker, for faults of clocks and syncs.
+    /// The library to preload into every node and worker, which injects clock errors and slow disk syncs.
     pub shim: Option<Rc<TimeShim>>,
     /// Whether to enable the cold tier's tables.
     pub tables: bool,
-    /// Whether each region's feed has a hot scope, so that it can fail over.
+    /// Whether to create a hot scope for each region's venue feed, so that the feed can fail over to another region.
     pub feeds: bool,
     /// Whether to simulate all four venues instead of only Kraken.
     pub all_venues: bool,
@@ -59,7 +59,8 @@ pub async fn launch(
     stop(world, arguments.keep).await
 }
 
-/// Replaces the first `from` in the configuration file of `name`. Fails if the file lacks that text.
+/// Replaces the first occurrence of `from` with `to` in the configuration file of `name`. Fails if the file lacks that
+/// text.
 pub fn replace_in_config(lab: &Lab, name: &str, from: &str, to: &str) -> Result {
     let text = fs::read_to_string(lab.config_file(name))?;
     ensure(text.contains(from), format!("{name}.yaml has no '{from}'"))?;

@@ -5,7 +5,8 @@ use cryptorun_lab::probe::{now, since};
 use cryptorun_platform::clock::BootTime;
 use std::cell::RefCell;
 
-/// How long an ended outage still justifies a promotion request, which may have been in flight.
+/// For this long after an outage ends, a promotion request still counts as justified, because the request may already
+/// have been in flight.
 const GRACE_PERIOD: Millis = Millis::secs(3);
 
 #[derive(Default)]

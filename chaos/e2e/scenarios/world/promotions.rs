@@ -33,7 +33,8 @@ impl World {
         newest.filter(|id| !known.contains(id)).or_fail(format!("no new promotion: {output}"))
     }
 
-    /// Runs a switchover of the warm scope that ana requests and ben approves. Returns it, however it has ended.
+    /// Runs a switchover of the warm scope, requested by the user ana and approved by the user ben. Returns the ended
+    /// promotion, whether or not it succeeded.
     pub async fn switch_over(&self, to: &str) -> Result<Promotion> {
         let id = self.request_switchover(to).await?;
         self.approve(&self.users.ben, id).await?;

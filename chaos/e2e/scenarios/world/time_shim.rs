@@ -16,7 +16,8 @@ use std::process::Command;
 use std::rc::Rc;
 
 const SOURCE: &str = include_str!("time_shim.c");
-/// The environment variable that gives the library the path of a process's page.
+/// The environment variable that tells the preloaded library where the shared memory page with its process's settings
+/// is.
 const PAGE_ENV_VAR: &str = "CRYPTORUN_BEND";
 const PAGE_BYTES: u64 = 4096;
 
@@ -51,7 +52,8 @@ impl ClockSetting {
     }
 }
 
-/// The compiled shim library, and the control pages of a lab's processes.
+/// The compiled library that fakes clocks and slow disk syncs, and the shared memory pages that control it in each
+/// process.
 pub struct TimeShim {
     library: PathBuf,
     folder: PathBuf,
@@ -111,7 +113,8 @@ impl TimeShim {
         let shift_ns = settings.last().map_or(0, |setting| setting.shift_at(anchor_ns));
         let setting = ClockSetting { anchor_ns, shift_ns, ppm, wall_ns: wall_ms * 1_000_000 };
         let page = self.open(process)?;
-        // Write the inactive slot first and then switch to it, so that the process never reads a partial setting.
+        // The shared page has two slots for settings. Write the inactive slot first and then switch to it, so that the
+        // process never reads a half-written setting.
         let next = settings.len() as u64 + 1;
         let at = SETTINGS_OFFSET + next % 2 * SETTING_BYTES;
         let numbers = [setting.anchor_ns, setting.shift_ns, setting.ppm, setting.wall_ns];
@@ -130,7 +133,7 @@ impl TimeShim {
         last.map_or(0, |setting| setting.shift_at(at) / 1_000_000)
     }
 
-    /// Delays every sync of a process by `by_ms`.
+    /// Delays every disk sync (such as `fsync`) of a process by `by_ms`.
     pub fn slow_syncs(&self, process: &str, by_ms: u64) -> Result {
         Ok(self.open(process)?.write_all_at(&(by_ms * 1000).to_ne_bytes(), SYNC_DELAY_OFFSET)?)
     }

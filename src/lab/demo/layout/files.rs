@@ -10,7 +10,8 @@ use std::path::Path;
 const PAGER_SCRIPT: &str = r#"printf '%s\n' "$(cat)" >> "$1""#;
 
 impl Lab {
-    /// Returns the address at which region `from` reaches a service of `to`: the link's relay, or else `direct`.
+    /// Returns the address at which region `from` reaches a service in region `to`. This is the relay of the simulated
+    /// link if there is one, and otherwise `direct`.
     fn address_from(&self, from: &str, to: &Site, purpose: &str, direct: SocketAddr) -> SocketAddr {
         self.routes
             .iter()
@@ -157,10 +158,10 @@ impl Lab {
         };
         let symbols = options.symbols().join(", ");
         let venues = match options.live {
-            true => String::new(), // The adapter defaults to the public endpoint.
+            true => String::new(), // Without a `venues` section, the worker connects to the venue's public endpoint.
             false => format!("venues:\n{}", all.map(venue_yaml).collect::<String>()),
         };
-        // `warm/eu` is resident in eu-west-1, so no other worker has a sink for it.
+        // The data of `warm/eu` must stay in eu-west-1, so no other worker has a sink for that scope.
         let eu = match site.name {
             "eu-west-1" => "  warm/eu: { symbols: [ETH/USD], residency: eu-west-1 }\n",
             _ => "",

@@ -38,11 +38,12 @@ impl std::str::FromStr for RegionLinks {
 
 #[derive(Clone, Debug)]
 pub struct DemoOptions {
-    /// Use the profile `local`, a short failure detection time and short round trips.
+    /// Use the timing profile `local`, a short failure detection time and short round trips.
     pub fast: bool,
     /// Keep all processes running after the scenario, until shutdown.
     pub hold: bool,
-    /// Skip the scenario once replication is running. With `hold`, this leaves a cluster to experiment on.
+    /// Stop after setup, once replication is running, and skip the scenario. Together with `hold`, this leaves a
+    /// running cluster to experiment on.
     pub setup_only: bool,
     /// The folder for data, logs and the report.
     pub data: PathBuf,
@@ -63,7 +64,7 @@ pub struct DemoOptions {
     pub tables: bool,
     /// Also ingest the simulated Binance, Coinbase and OKX feeds, not only Kraken's.
     pub all_venues: bool,
-    /// Add a hot scope for each region's feed, so that it can fail over to another region.
+    /// Add a hot scope for each region's venue feed, so that the feed can fail over to another region.
     pub feeds: bool,
     /// Add an application scope, with a service certificate for each region.
     pub application: bool,
@@ -73,7 +74,7 @@ pub struct DemoOptions {
     pub trade_rate_factor: u32,
     /// The number of pairs that are simulated and ingested.
     pub pairs: u16,
-    /// Tiers whose global scope is in mode `auto`.
+    /// The tiers whose `global` scope is in mode `auto`, in which it fails over without approvals.
     pub auto_tiers: Vec<Tier>,
     /// Keep the default timers from `config/`: profile `wan`, and a table commit every three minutes.
     pub shipped_timers: bool,
@@ -161,18 +162,20 @@ impl DemoOptions {
         if self.fast { Millis::secs(5) } else { Millis::secs(60) }
     }
 
-    /// Returns the YAML lines for the hot scopes, for `scopes:` in the cluster's and each worker's file.
+    /// Returns the YAML lines that define the hot scopes. They go under `scopes:` in the cluster's and each worker's
+    /// configuration file.
     pub(super) fn feed_scopes(&self) -> String {
         let regions: &[&str] = if self.feeds { &REGIONS } else { &[] };
         regions.iter().map(|region| format!("  hot/{region}: {{}}\n")).collect()
     }
 
-    /// Returns the interval at which a primary seals a batch.
+    /// Returns the interval at which a primary closes (seals) its current batch of records.
     pub fn seal_every(&self) -> Millis {
         if self.fast { Millis::secs(2) } else { Millis::secs(20) }
     }
 
-    /// Checks that the timing profile allows for the longest round trip. The error shows the calculation.
+    /// Checks that the timing profile's timeouts are long enough for the longest round trip. The error shows the
+    /// calculation.
     pub(super) fn check(&self) -> Result<(), DemoError> {
         let timing = Timing::of(self.profile());
         let longest = self.links().0.into_iter().max().unwrap_or_default();

@@ -119,7 +119,8 @@ async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Rep
     let rows = match params.get("since").map(|since| since_ns(since)) {
         Some(None) => return Err(RequestError::Invalid("since")),
         Some(Some(since)) => {
-            // At most one trade shares the cursor's microsecond, so fetch one extra row.
+            // Fetch one extra row, because the first row may be in the same microsecond as `since` and be filtered out.
+            // At most one trade can be in that microsecond.
             let first = market.first_at(index, since / 1_000);
             let rows = market.oldest_rows(index, first..u64::MAX, count + 1).into_iter();
             rows.filter(|row| row.trade.at_ns() > since).take(count as usize).collect()

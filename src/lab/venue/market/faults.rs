@@ -93,8 +93,8 @@ impl SimulatedMarket {
         Ok(())
     }
 
-    /// Ends the faults that have expired. Call it before publishing the trades up to `now_us`, so that a change
-    /// precedes its effects.
+    /// Ends the faults that have expired. Call this before publishing the trades up to `now_us`, so that clients learn
+    /// of a change, such as a new tick size, before they receive trades that it affects.
     pub(super) fn end_faults(&self, state: &mut State, now_us: u64) {
         if state.maintenance_until_us.take_if(|until_us| *until_us <= now_us).is_some() {
             self.publish(MarketEvent::Maintenance(false));
@@ -113,7 +113,7 @@ impl SimulatedMarket {
         }
     }
 
-    /// Replaces the book with one at the precision that the schedule has at `at_us`.
+    /// Replaces the order book with a new book that uses the tick size in effect at `at_us`.
     fn apply_tick_size(&self, listed: &mut ListedPair, at_us: u64) {
         self.publish_book(listed.clear_book(at_us));
         listed.pair.price_decimals = listed.schedule.mid(at_us).1;

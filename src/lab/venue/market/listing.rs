@@ -16,7 +16,8 @@ use std::time::Duration;
 /// The depth of a subscription that receives changes at every level.
 pub const ALL_LEVELS: usize = usize::MAX;
 
-/// A pair that is halted from the start stopped trading this long ago, rounded down to a whole day.
+/// For a pair that is already suspended or delisted when the simulator starts, trading stopped this long before the
+/// start of the current day.
 const HALTED_SINCE_US: u64 = 86_400_000_000;
 /// One in this many frames contains a level twice, as Kraken's frames sometimes do. The later entry wins.
 const DUPLICATE_LEVEL_ONE_IN: u64 = 64;
@@ -45,7 +46,7 @@ pub struct ListedPair {
     pub listing_status: PairListingStatus,
     pub schedule: TradeSchedule,
     pub numbering: Numbering,
-    /// The schedule number of the last published trade.
+    /// The position in the trade schedule of the last published trade.
     pub published: u64,
     pub next_trade_us: u64,
     pub book: SimulatedBook,
@@ -53,23 +54,26 @@ pub struct ListedPair {
     book_every: Option<Duration>,
     pub step: u64,
     pub next_step_us: u64,
-    /// The subscribed depths. Frames are produced for a depth as long as a session holds its guard.
+    /// The order book depths that sessions have subscribed to. Frames are produced for a depth as long as some session
+    /// holds a strong reference to its entry.
     pub watched: BTreeMap<usize, Weak<()>>,
     pub faults: PairFaults,
 }
 
 #[derive(Default)]
 pub struct PairFaults {
-    /// During a suspension or delisting: the status to restore, and when.
+    /// While the pair is suspended or delisted, the listing status to restore and the time, in microseconds, at which
+    /// to restore it.
     pub halt: Option<(PairListingStatus, u64)>,
     pub refused_until_us: u64,
     pub bad_book_until_us: u64,
     pub coarse_until_us: u64,
     /// The period, in microseconds, whose trades are omitted from all streams.
     pub silent: Range<u64>,
-    /// The schedule number of the oldest trade that clients can still fetch.
+    /// The position in the trade schedule of the oldest trade that clients can still fetch.
     pub oldest_listed: u64,
-    /// Trades that streams omit, and that REST lists with an unparsable quantity or not at all.
+    /// The schedule positions of the trades that streams omit, and that the REST API lists with an unparsable quantity
+    /// or not at all.
     pub bad_rows: BTreeSet<u64>,
 }
 
@@ -159,9 +163,10 @@ impl ListedPair {
         })
     }
 
-    /// Applies `change` to the book, and returns a frame for each subscribed depth that changed.
+    /// Applies `change` to the order book, and returns a frame for each subscribed depth that changed.
     ///
-    /// For a recorded frame, `change` returns its depth and changes, which are sent as recorded.
+    /// When `change` replays a recorded frame, it returns the recording's depth and the frame's changes. Subscribers at
+    /// that depth receive those changes exactly as recorded.
     fn change_book(
         &mut self,
         at_us: u64,
@@ -197,7 +202,7 @@ impl ListedPair {
         {
             return changes;
         }
-        // Insert the level's old quantity ahead of its new one.
+        // List one level twice: first with its old quantity, and then with its new quantity.
         let known = |levels: &[(i64, i64)], price: i64| {
             levels.iter().find(|(known, _)| *known == price).copied()
         };

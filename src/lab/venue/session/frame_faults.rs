@@ -10,14 +10,14 @@ pub struct FrameFaults {
     corrupt: u32,
 }
 
-/// The number of a channel's frames that each fault still applies to.
+/// For one channel, the number of upcoming frames that each kind of fault still applies to.
 #[derive(Default)]
 struct PendingFrameFaults {
     drop: u32,
     double: u32,
     swap: u32,
     cut: u32,
-    /// A frame that is held back until after the next one.
+    /// A frame that is held back by a reordering fault, and is sent after the next frame.
     held: Option<String>,
 }
 

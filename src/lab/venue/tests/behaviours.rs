@@ -22,7 +22,7 @@ impl Stream {
         Ok(Self(tokio_tungstenite::connect_async(url).await?.0))
     }
 
-    /// Subscribes to BTC/USD's trades, and waits for the first.
+    /// Subscribes to the trades of BTC/USD, and waits for the first trade.
     async fn subscribe_to_trades(venue: &RunningVenue, exchange: Exchange) -> Self {
         let mut stream = Self::open(venue, exchange, "one").await.unwrap();
         stream.send(subscription(exchange)).await;

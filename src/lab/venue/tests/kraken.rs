@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
-/// Returns a request for `channel`. `more` continues its parameters.
+/// Returns a JSON request for `channel`. `more` is raw JSON text that is appended to the request's `params` object.
 fn request(method: &str, channel: &str, symbol: &str, more: &str) -> String {
     let params = format!(r#"{{"channel":"{channel}","symbol":["{symbol}"]{more}}}"#);
     format!(r#"{{"method":"{method}","params":{params},"req_id":7}}"#)
@@ -40,7 +40,7 @@ struct Client {
     verifier: FrameVerifier,
 }
 
-/// The checksum failures and missing trades that a client at depth 10 has detected.
+/// Verifies the frames of a client that subscribes at depth 10, and counts checksum failures and missing trades.
 #[derive(Default)]
 struct FrameVerifier {
     book: TextBook,
@@ -240,7 +240,7 @@ async fn streams_and_rest_agree_on_trades_across_a_restart() {
     // After the restart, paging through the earlier trades finds no gap.
     let newest = rows(&again, "count=120").await;
     let (from, to) = (newest[0][6].as_u64().unwrap(), newest[119][6].as_u64().unwrap());
-    // A row's time is rounded, so start paging slightly before it.
+    // The time in a REST row is rounded, so start paging slightly before the first row's time.
     let mut cursor = format!("{:.0}000", newest[0][2].as_f64().unwrap() * 1e6 - 2.0);
     let mut paged = Vec::new();
     while paged.last() < Some(&to) {
@@ -261,7 +261,8 @@ async fn rows(venue: &RunningVenue, query: &str) -> Vec<Value> {
     page["result"]["XXBTZUSD"].as_array().unwrap().clone()
 }
 
-/// Workers close candles by the venue's time, so no earlier trade may follow a timestamp.
+/// Workers close candles based on the venue's timestamps, so after sending a timestamp the venue must never send an
+/// older trade.
 #[tokio::test]
 async fn no_trade_is_older_than_an_earlier_timestamp() {
     let venue = start(None).await;
@@ -389,7 +390,8 @@ async fn faults_affect_only_the_named_client_and_are_counted() {
 }
 
 impl Client {
-    /// Subscribes while frames of another channel arrive.
+    /// Subscribes to `channel`, and keeps verifying the frames of other channels until the subscription is
+    /// acknowledged.
     async fn subscribe_while_reading(&mut self, channel: &str) {
         self.send(&request("subscribe", channel, "BTC/USD", "")).await;
         while self.next_verified().await["method"] != "subscribe" {}

@@ -126,7 +126,7 @@ async fn worker_verifies_frames_and_repairs_drops_and_bad_checksums() {
     assert!(worker.has_every_id() && worker.gaps.is_empty(), "{:?}", worker.gaps);
 
     venue.fault(VenueFault::Drop { channel: VenueChannel::Trade, frames: 4, client: None }).await;
-    // The four dropped frames may belong to either pair.
+    // The four dropped frames may belong to either pair, so accept a closed trade gap of any pair.
     let closed =
         |it: &FeedEvent| matches!(it, FeedEvent::GapClosed { gap: FeedGap::Trades(_), .. });
     worker.receive_until(|worker| worker.gaps.iter().any(closed) && worker.has_every_id()).await;
@@ -143,8 +143,8 @@ async fn worker_verifies_frames_and_repairs_drops_and_bad_checksums() {
     venue.stop().await;
 }
 
-/// Tests each venue's protocol. With Coinbase, a lost frame's content cannot be determined, so the worker ends the
-/// connection.
+/// Injects every kind of frame fault at every venue. With Coinbase, the worker cannot tell what a lost frame contained,
+/// so it ends the connection.
 #[tokio::test]
 async fn worker_recovers_from_every_frame_fault_at_every_venue() {
     let venue = start_with_slow_books().await;
@@ -174,7 +174,8 @@ async fn check_recovery_from_frame_faults(venue: &RunningVenue, exchange: Exchan
             worker.receive_until(|worker| worker.ids.len() > 60 && worker.is_complete()).await;
             assert!(worker.gaps.is_empty(), "{protocol}: {:?}", worker.gaps);
             assert!(venue.fault(fault.clone()).await.connections > 0);
-            // Count from the venue's last trade, because on a busy machine the worker may be far behind.
+            // Wait for 50 trades beyond the venue's latest trade, not the worker's, because on a busy machine the
+            // worker may be far behind.
             let later = last_listed_id(venue, exchange).await + 50;
             worker.receive_until(|it| it.ids.last() > Some(&later) && it.is_complete()).await;
             let lost = worker.gaps.iter().any(|gap| matches!(gap, FeedEvent::GapLost { .. }));
