@@ -19,7 +19,8 @@ use tokio::sync::Mutex;
 /// The name of the header that holds a message's id.
 const ID_HEADER: &str = "id";
 
-/// Messages read from the end of each partition. Far more than a worker sends before it records its progress.
+/// How many messages are read from the end of each partition to detect duplicates. This is far more than a worker sends
+/// before it records its progress.
 const DEDUP_WINDOW_MESSAGES: i64 = 10_000;
 
 /// A broker response that takes longer than this is considered lost.

@@ -62,13 +62,13 @@ pub trait Broker: Send + Sync {
 /// A NATS server with JetStream. Files are read at every connection, so secrets can be rotated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NatsSettings {
-    /// `nats://` or `tls://`.
+    /// The server's URL, which starts with `nats://` or `tls://`.
     pub url: String,
     /// The stream's name. The stream is created if it does not exist, and is never modified if it does.
     pub stream: String,
     /// Prefix of all subjects.
     pub subject: String,
-    /// Number of servers that store a new stream.
+    /// The number of NATS servers that store a copy of a newly created stream.
     pub replicas: usize,
     /// Size at which a new stream discards its oldest messages.
     pub max_bytes: Option<u64>,
@@ -80,7 +80,7 @@ pub struct NatsSettings {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NatsLogin {
-    /// A `.creds` file.
+    /// The path of a NATS `.creds` file.
     Credentials(PathBuf),
     /// A file that contains the token.
     Token(PathBuf),

@@ -120,7 +120,8 @@ impl Broker for Nats {
     }
 }
 
-/// Replaces the dots in the pair of `VENUE.PAIR`, so that `VENUE.*` matches every pair. No symbol has a `_`.
+/// Replaces the dots in the pair part of a `VENUE.PAIR` subject with `_`, so that the wildcard `VENUE.*` matches every
+/// pair. The result is unambiguous, because no symbol contains `_`.
 fn escape_pair_dots(subject: &str) -> String {
     match subject.split_once('.') {
         Some((venue, pair)) => format!("{venue}.{}", pair.replace('.', "_")),

@@ -135,7 +135,7 @@ async fn keys_are_partitioned_by_crc32_unless_the_properties_choose_murmur2() {
 async fn a_topic_with_zstd_batches_is_read_for_duplicates() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("kafka.properties");
-    // The mock cluster keeps batches as they were sent.
+    // The mock cluster does not decompress batches, so the client will read them back compressed with zstd.
     std::fs::write(&file, "compression.type=zstd\nlinger.ms=100\n").unwrap();
     let (cluster, compressing) = cluster(Some(file));
     compressing.connect().await.unwrap().publish(&trades(0..900)).await.unwrap();

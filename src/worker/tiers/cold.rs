@@ -51,7 +51,7 @@ pub use cryptorun_archive::{
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::WallTime;
 
-/// All tables that a holder may write.
+/// All tables that the holder of a cold scope's lease may write.
 const TABLES: [&str; 5] = [TRADES, CANDLES, INTERVALS, QUOTES, TRADES_CSV];
 /// The tables whose files are compacted.
 const PARQUET_TABLES: [&str; 4] = [TRADES, CANDLES, INTERVALS, QUOTES];
@@ -77,7 +77,7 @@ fn minute_of(at_us: u64) -> u64 {
     at_us / Interval::Minute.micros()
 }
 
-/// Parses a table's name for a source, such as `kraken:BTC/USD`. Returns `None` for an unknown venue.
+/// Parses a source name as it is written in the tables, such as `kraken:BTC/USD`. Returns `None` for an unknown venue.
 fn parse_source(name: &str) -> Option<Source> {
     let (venue, symbol) = name.split_once(':')?;
     Some(Source { venue: venue.parse().ok()?, symbol: Symbol::parse_exact(symbol).ok()? })

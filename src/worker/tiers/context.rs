@@ -29,7 +29,8 @@ use tokio::sync::{mpsc, watch};
 
 /// A trade is overdue in a tier after this many of its write intervals, plus [`GRACE_MIN`].
 const GRACE_INTERVALS: u32 = 3;
-/// Allows for a lease regrant and the network delay between two regions.
+/// The minimum time that a trade may take to reach a tier. It allows for the lease being granted again, and for the
+/// network delay between two regions.
 const GRACE_MIN: Duration = Duration::from_secs(5);
 
 /// The values of `worker.yaml` that apply to one scope's tier.
@@ -65,7 +66,7 @@ pub(crate) struct TierContext<'a> {
 }
 
 pub(crate) struct AssembledScope {
-    /// The job that carries out the scope's directives.
+    /// The job that carries out the control plane's instructions (directives) for the scope.
     pub scope: Job,
     pub rows: ScopeData,
     pub validator: Option<Arc<dyn Validator>>,
@@ -74,7 +75,8 @@ pub(crate) struct AssembledScope {
 }
 
 impl TierContext<'_> {
-    /// Creates the prover that computes the scope's proofs while this worker is the holder.
+    /// Creates the prover, which computes how far the scope's data is known to be complete while this worker holds the
+    /// lease.
     pub fn prover(&self) -> Prover {
         Prover::new(Arc::clone(self.hot.ledger()), Arc::clone(self.session), self.sink.clone())
     }
@@ -105,7 +107,8 @@ impl TierContext<'_> {
         PeerRegions { scope: self.id.clone(), region, regions, session }
     }
 
-    /// Describes the scope to the coverage tracker. Its tier writes every `interval`, and has the objective `lag`.
+    /// Describes the scope to the coverage tracker. `interval` is the time between the tier's writes, and `lag` is the
+    /// service level objective for the tier's lag.
     pub fn covered_scope(
         &self,
         store: Arc<dyn StoredIds>,

@@ -49,14 +49,15 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Capacity of the channel that carries refills to a tier's writer.
+/// Capacity of the channel that carries missing and corrected trades to a tier's writer.
 pub const REFILLS_MAX: usize = 4;
 
 /// How long a trade that another region has may be absent from this event log before it counts as a hole.
 const HOT_GRACE: Duration = Duration::from_secs(2);
 /// The longest time between two evaluations of the `coverage` check.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// Time between saves of the ledger. After a crash, the newest event log segments restore the unsaved part.
+/// Time between saves of the coverage ledger, which records the received trade ids. After a crash, the unsaved part is
+/// restored from the newest event log segments.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// A source without a trade for this long is reported as quiet.
 const QUIET_AFTER: Millis = Millis::mins(5);
@@ -101,12 +102,13 @@ pub struct CoverageTracker {
     config: CoverageConfig,
     ledger: Arc<Ledger>,
     due: Mutex<BTreeMap<ScopeId, DueIds>>,
-    /// When summaries were last exchanged with each worker.
+    /// When this worker last exchanged summaries of its trade ids with each other worker.
     last_exchange: Mutex<BTreeMap<(RegionName, u64), BootTime>>,
-    /// Triggers an immediate summary exchange with every other worker.
+    /// Triggers an immediate exchange of trade id summaries with every other worker.
     exchange_now: Notify,
     started: Instant,
-    /// Whether venue facts have been received from at least one other region.
+    /// Whether at least one other region has sent what it learned from the venues: latest trades, skipped ids and
+    /// restarts of the trade numbering.
     has_peer_facts: watch::Sender<bool>,
 }
 
@@ -114,7 +116,8 @@ pub struct CoverageTracker {
 #[derive(Default)]
 struct DueIds {
     due: BTreeMap<Source, IdRange>,
-    /// The ids that were known at the given time. They replace `due` once the grace period has passed.
+    /// A time, and the id ranges that were known to exist at that time. These ranges replace `due` once the grace
+    /// period has passed.
     next: Option<(BootTime, BTreeMap<Source, IdRange>)>,
 }
 
@@ -177,8 +180,8 @@ impl CoverageTracker {
         let interval = graces.fold(CHECK_INTERVAL_MAX, Duration::min);
         let (mut checked, mut starts) = (None, BTreeMap::new());
         loop {
-            // Live replication sends only later trades. Exchange now so that earlier ones reach the holder within the
-            // grace period.
+            // Live replication sends only trades after this region's first one. When that first trade changes, exchange
+            // id summaries at once, so that earlier trades reach the lease holder within the grace period.
             let current = self.ledger.first_received();
             if current != starts {
                 starts = current;
@@ -285,7 +288,8 @@ impl CoverageTracker {
         IdCoverage { source: source.clone(), expected, holes, lost }
     }
 
-    /// Returns the id before the first hole after `due`, so that trades count as covered as soon as they are stored.
+    /// Returns the last id of the gap-free run of stored ids that follows the id `due`. Trades therefore count as
+    /// covered as soon as they are stored, even before they are due.
     fn contiguous_end(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
         let Some(last) = stored.last().filter(|last| *last > due) else { return due };
         let missing = IdSet::from(stored.missing_in(IdRange { first: due + 1, last }));
@@ -301,7 +305,8 @@ impl CoverageTracker {
             WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
         let in_log = self.config.hot.proof(&source).proven_to;
         let allowed = self.config.hot.overdue_after(source.venue);
-        // A scope that has not written this source yet cannot be late, so the event log's proof is used instead.
+        // A scope that has not written this source yet cannot be late. In that case, use the time up to which the event
+        // log is known to be complete.
         let in_tier = self.config.scopes.get(scope).and_then(|tier| {
             let view = tier.sink.view();
             let proof = view.proofs.newest().and_then(|_| view.proofs.get(&source))?;

@@ -76,7 +76,7 @@ impl Connector for BrokerTarget {
     }
 }
 
-/// The region that sends the trades.
+/// The region that publishes the trades, with its fencing token and its data residency rules.
 trait Origin: Sync {
     fn region(&self) -> &RegionName;
     fn token(&self) -> Option<Token>;

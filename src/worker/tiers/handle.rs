@@ -42,8 +42,9 @@ impl ScopeHandle {
         (now - since >= READ_ONLY_AFTER).then_some(reason)
     }
 
-    /// Returns how far this replica is behind the market: the age of its most recently proven source. One quiet or
-    /// unreachable source therefore does not make the replica stale; responses report the age of their own sources.
+    /// Returns how far this replica is behind the market: the time since the latest point up to which any source is
+    /// known to be complete. One quiet or unreachable source therefore does not make the replica stale. API responses
+    /// report the age of the sources that they contain.
     pub fn staleness(&self, session: &SessionState) -> Millis {
         match self.sink.view().proofs.newest() {
             Some(proven_to) => session.reader_time().since(proven_to),
@@ -51,7 +52,8 @@ impl ScopeHandle {
         }
     }
 
-    /// Returns the age of the newest record, using venue time if the writer's clock was quarantined.
+    /// Returns the age of the newest record. If the writer's clock was too far off to be trusted, the age is measured
+    /// from the record's watermark, which is in venue time.
     fn record_age(&self, session: &SessionState) -> Millis {
         let is_misdated = |token| session.is_misdated(self.sink.scope(), token);
         let last = self.sink.view().last;

@@ -74,8 +74,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Time allowed beyond the one-way network delay for a region to announce a trade. It covers a later read of the
-/// venue's socket and one announcement interval.
+/// How long, beyond the one-way network delay, another region waits for this region to announce that it has a trade.
+/// This allows for reading the trade from the venue slightly later, and for one announcement interval.
 const ANNOUNCE_GRACE: Duration = Duration::from_millis(200);
 /// Assumed delay to a region whose round-trip time has not been measured yet.
 const DEFAULT_ONE_WAY_DELAY: Duration = Duration::from_millis(100);
@@ -94,9 +94,10 @@ pub struct HotTier {
     /// Supplies the trades that have been evicted from memory.
     log: Option<EventLog>,
     ledger: Arc<Ledger>,
-    /// The event log's oldest segment when deleted trades were last reported to the ledger.
+    /// The number that the event log's oldest segment had when the coverage ledger was last told about deleted trades.
     first_segment: AtomicU64,
-    /// Feeds opened on behalf of another region whose hot scope is held here.
+    /// The feeds that this worker opens on behalf of another region, while it holds the lease of that region's hot
+    /// scope.
     stand_in: Mutex<stand_in::StandInFeeds>,
     /// By venue, the number of trades that the coverage repair has marked as lost.
     lost: Mutex<BTreeMap<VenueId, u64>>,
@@ -117,7 +118,8 @@ pub struct HotTierConfig {
     pub regions: Arc<Regions>,
     pub session: Arc<SessionState>,
     pub access: Arc<Access>,
-    /// The sources of each scope. A scope's residency applies to its sources.
+    /// The sources of each scope. A scope's data residency rule, which limits the regions that may have its data,
+    /// applies to its sources.
     pub scopes: BTreeMap<ScopeId, BTreeSet<Source>>,
     pub feeds: BTreeMap<VenueId, Feed>,
     pub symbol_map: Arc<SymbolMap>,
@@ -126,7 +128,7 @@ pub struct HotTierConfig {
     /// Time between anti-entropy comparisons of the regions' event logs.
     pub compare_every: Duration,
     pub conflicts: ConflictPolicy,
-    /// Receives the result of each comparison.
+    /// Receives the result of each comparison of this region's event log with other regions' logs.
     pub compared: mpsc::UnboundedSender<ComparedTrades>,
 }
 
@@ -232,7 +234,8 @@ impl HotTier {
     /// Updates the ledger, the recent trades and the lag after `events` were written to disk.
     pub fn on_stored(&self, events: &[FeedEvent]) {
         let now = self.now();
-        // The facts about a new id series precede its first trade, and the ledger relies on that order.
+        // An event that reports a restart of the venue's trade numbering precedes the first trade of the new numbering.
+        // The ledger relies on that order, so process the events in runs that end at each such report from the venue.
         for run in events.split_inclusive(|event| matches!(event, FeedEvent::Evidence { .. })) {
             self.ledger.record_events(run);
             if let Some(FeedEvent::Evidence { source, fact }) = run.last() {
@@ -286,7 +289,7 @@ impl HotTier {
         &self.ledger
     }
 
-    /// Waits until a comparison finds two different trades with the same id.
+    /// Waits until a comparison with another region's event log finds two different trades with the same id.
     pub(crate) async fn conflict_found(&self) {
         self.conflict_found.notified().await;
     }
@@ -428,7 +431,8 @@ impl HotTier {
         }
     }
 
-    /// Builds the `State` message about a venue for `region`, and returns it with the end offset that it covers.
+    /// Builds the `State` message that tells `region` which of a venue's trades this region has. Also returns the
+    /// offset after the newest trade that the message covers.
     fn state_for(&self, venue: VenueId, region: &RegionName) -> (LinkState, u64) {
         let (after, first) = self.push_delay(venue, region);
         let after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
@@ -439,8 +443,9 @@ impl HotTier {
         (LinkState { after_ms, first, sources: sources.map(held).collect() }, recent.end())
     }
 
-    /// Returns how long `region` should wait for our announcement before it pushes a trade, and whether it is the first
-    /// region to push. The standby region, or else the nearest, pushes first; each further one waits an extra turn.
+    /// Returns how long `region` should wait for this region to announce a trade before it pushes that trade here, and
+    /// whether `region` is the first to push. The region that holds this region's hot scope, or else the nearest
+    /// region, pushes first. Each further region waits one announcement delay longer.
     fn push_delay(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
         let paths = self.config.regions.paths();
         let one_way = |to: &RegionName| {
@@ -470,8 +475,8 @@ impl HotTier {
         &self.config.region
     }
 
-    /// Returns the fencing token of this region's hot scope, if this region's own feed is the one served. With several
-    /// workers in a region, one holds the lease for all.
+    /// Returns the fencing token of this region's hot scope, if a worker in this region holds its lease. With several
+    /// workers in a region, one holds the lease for all of them.
     pub fn token(&self) -> Option<Token> {
         let held = self.config.session.holds(&self.scope()).map(|held| held.token);
         held.or_else(|| match self.config.session.directive(&self.scope())?.want {
@@ -486,7 +491,8 @@ impl HotTier {
         ScopeId::new(Tier::Hot, self.config.region.as_str())
     }
 
-    /// Returns the region whose feed is served here, or `None` unless this worker is a replica of the hot scope.
+    /// Returns the region that holds this region's hot scope, and whose feed is therefore served to clients here.
+    /// Returns `None` unless this worker is a replica of that scope.
     fn serving_region(&self) -> Option<RegionName> {
         match self.config.session.directive(&self.scope())?.want {
             Want::Replica { upstream, .. } => upstream,

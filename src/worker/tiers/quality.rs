@@ -1,8 +1,10 @@
-//! Determines how far each source's data is proven complete. All routes, streams, checks and metrics use this result.
+//! Determines how far each source's data is proven complete, which means that no trade is missing. All API routes,
+//! streams, checks and metrics use this result.
 //!
-//! A time range is proven only by the next trade id or by a response from the venue, never by frames, records or
-//! epochs. The coverage ledger collects this [`IdEvidence`]. The holder's [`Prover`] applies it to the scope's ids and
-//! writes the result into each record. A reader's [`Timeline`] then explains why a given time range is unproven.
+//! Only the next trade id or a response from the venue proves a time range complete; network frames, log records and
+//! epochs never do. The coverage ledger collects this [`IdEvidence`]. The lease holder's [`Prover`] applies the
+//! evidence to the scope's ids, and writes the resulting proof into each record. A reader's [`Timeline`] then gives the
+//! reason why a time range is not proven complete.
 
 mod prover;
 #[cfg(test)]
@@ -20,8 +22,8 @@ use crate::storage::fenced_log::proofs::SourceProof;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
-/// A venue timestamp more than this ahead of the cluster's time is ignored: proofs never move back, so one wrong
-/// timestamp would hide every later outage.
+/// A venue timestamp that is further than this ahead of the cluster's time is ignored. The time up to which data counts
+/// as complete never moves back, so one wrong timestamp would hide every later outage.
 const FUTURE_TOLERANCE: Millis = Millis::secs(10);
 
 /// This region's knowledge of one source's trade ids, independent of any tier.
@@ -35,12 +37,13 @@ pub struct IdEvidence {
 }
 
 impl IdEvidence {
-    /// Extends a proof of completeness over the ids in `held` that follow its last id without a gap. `newest` is the
-    /// last trade in `held`, if its time is known.
+    /// Extends `proof`, the id and time up to which no trade is missing, over the stored ids in `held` that follow its
+    /// last id without a gap. `newest` is the last trade in `held`, if its time is known.
     ///
-    /// While a proof has no `last_id`, its time may be just the start of recording or a watermark, which proves nothing
-    /// about earlier trades. The time of the first proven trade therefore replaces it, even if that is earlier. If all
-    /// trades in `held` precede the first known live trade, the proof's time is capped at that of `newest`.
+    /// While a proof has no `last_id`, its time may be just the start of recording or a watermark, which says nothing
+    /// about earlier trades. That time is therefore replaced with the time of the first trade that the proof covers,
+    /// even if the trade is earlier. If all trades in `held` precede the first known live trade, the proof's time is
+    /// capped at the time of `newest`.
     pub fn extend(
         &self,
         proof: SourceProof,
@@ -71,7 +74,8 @@ impl IdEvidence {
         SourceProof { last_id, proven_to, is_halted, ..proof }
     }
 
-    /// Returns the live ids among `held`. Imported history is not expected to be contiguous.
+    /// Returns the ids in `held` from the first trade that was received live. Earlier ids are imported history, which
+    /// may have gaps.
     pub fn live(&self, held: &IdSet) -> IdSet {
         let first = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
         held.within(&IdSet::span(first, i64::MAX.cast_unsigned()))
@@ -96,8 +100,9 @@ pub fn is_plausible(at_us: u64, now: WallTime) -> bool {
 
 /// Returns whether a candle with the trades in `ids` has every trade of its interval, which ends at `end_us`.
 ///
-/// The trade before the candle must be held. So must the trade after it, unless the candle is the newest and the proof
-/// has passed its end. The time between a complete candle and its stored neighbours therefore had no trades.
+/// The stored ids in `held` must include the trade before the candle. They must also include the trade after it, unless
+/// the candle is the newest and `proven_to`, the time up to which no trade is missing, has reached its end. The time
+/// between a complete candle and its stored neighbours therefore had no trades.
 pub fn is_complete(
     ids: IdRange,
     end_us: u64,

@@ -34,7 +34,7 @@ pub enum TierStore {
 pub struct StoreOptions {
     pub owner: Owner,
     pub driver: MakeDriver,
-    /// `None` uses [`fence::SEGMENT_BYTES`].
+    /// The size of a log segment. If `None`, [`fence::SEGMENT_BYTES`] is used.
     pub segment_bytes: Option<u64>,
     /// The folder that the platform's disk is rooted at. `None` keeps SQLite in memory.
     pub data: Option<PathBuf>,
@@ -133,7 +133,8 @@ pub fn open_with(
 }
 
 impl<T: TierTables> SqliteStore<T> {
-    /// Runs SQL on the store's connection. An error that indicates damage is recorded as a finding.
+    /// Runs SQL on the store's connection. An error that indicates a damaged database is also recorded as a storage
+    /// problem.
     pub(super) fn run_sql<A>(
         &self,
         run: impl FnOnce(&Connection) -> rusqlite::Result<A>,

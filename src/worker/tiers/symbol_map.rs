@@ -31,7 +31,8 @@ impl SymbolMap {
         all
     }
 
-    /// Returns the source that serves a symbol at a venue. A pair's entry overrides its currency's.
+    /// Returns the source that serves a symbol at a venue. A mapping for the whole pair takes precedence over a mapping
+    /// for its quote currency.
     pub fn resolve(&self, requested: Source) -> Source {
         let by_currency = || {
             let quote = self

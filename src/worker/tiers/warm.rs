@@ -37,7 +37,8 @@ pub(crate) fn assemble(
     let TierContext { settings, id, sources, .. } = *context;
     let (session, scope, region) =
         (Arc::clone(context.session), id.clone(), settings.region.clone());
-    // Older releases cannot decode a row with a clock flag.
+    // Record the state of this host's clock in candle rows only if the cluster version supports that. Older releases
+    // cannot decode such a row.
     let clock = Box::new(move || match session.has_cluster_version(CHECKS_SINCE) {
         true => session.clock_state(&scope, &region),
         false => ClockState::Ok,

@@ -88,7 +88,8 @@ pub(crate) fn assemble(
     })
 }
 
-/// Returns a check that gives a reason if the scope's residency forbids the region of the configured S3 bucket.
+/// Returns a function that gives an error message if the scope's data residency rule forbids the region of the
+/// configured S3 bucket.
 fn bucket_veto(context: &TierContext<'_>) -> impl Fn() -> Option<String> + Send + Sync + use<> {
     let (session, id) = (Arc::clone(context.session), context.id.clone());
     let bucket = context.settings.bucket_region.clone();

@@ -28,7 +28,8 @@ pub struct BucketSettings {
     pub credentials: BucketCredentials,
     /// The KMS key that encrypts new objects. If `None`, the bucket's default encryption applies.
     pub kms_key: Option<String>,
-    /// Stored in a folder's ownership marker, because workers in different regions may have the same name.
+    /// The worker's region. It is recorded in the bucket with the name of a folder's owner, because workers in
+    /// different regions may have the same name.
     pub worker_region: RegionName,
 }
 

@@ -37,7 +37,8 @@ pub struct LogListing {
     pub entries: BTreeMap<u64, u64>,
     pub checkpoints: BTreeSet<u64>,
     has_pointer: bool,
-    /// Entries and checkpoints with names that cryptorun never writes.
+    /// The names of the log entries and checkpoints that do not follow cryptorun's naming, and so were written by
+    /// something else.
     foreign: Vec<String>,
 }
 

@@ -37,10 +37,10 @@ pub struct NewClosedCandles {
     pub progress: WarmLogProgress,
 }
 
-/// The state of the warm log after the records that were read.
+/// How far the warm scope's log has progressed, as of the last record that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WarmLogProgress {
-    /// Whether these records follow the already archived records without a gap.
+    /// Whether the newly read warm records follow the already archived records without a gap.
     pub is_contiguous: bool,
     pub proofs: Proofs,
 }
@@ -60,7 +60,7 @@ pub struct ClosedCandles {
     candles: CandleStoreHandle,
     session: Arc<SessionState>,
     sources: BTreeSet<Source>,
-    /// Records that are archived in the table, or about to be.
+    /// The warm scope's records whose candles are archived in the `candles` table, or are about to be.
     known: RecordsByToken,
     /// Records read since the last table version.
     read: RecordsByToken,
@@ -79,7 +79,7 @@ impl ClosedCandles {
         Self { sink, candles, session, sources, known, read, is_contiguous: true }
     }
 
-    /// Resumes reading after the `known` records, which the table already has.
+    /// Resumes reading the warm log after the `known` records, whose candles the table already has.
     pub fn resume(&mut self, known: RecordsByToken) {
         (self.known, self.is_contiguous) = (known, true);
         self.read.clear();
@@ -142,8 +142,8 @@ pub(crate) fn closed_to(watermark: WallTime) -> u64 {
     closed.as_secs() / interval.as_secs()
 }
 
-/// Returns the last record of the warm log that is in `known`. After a rollback, it can be below the highest known
-/// number.
+/// Returns the sequence number of the last record of the warm log that is in `known`. After a rollback, the result can
+/// be below the highest number in `known`.
 fn last_known(store: &CandleStore, known: &RecordsByToken) -> Result<u64, StoreError> {
     let last = known.values().filter_map(IdSet::last).max().unwrap_or(0);
     let mut seq = last.min(store.position().seq);
@@ -260,7 +260,8 @@ mod tests {
         sink.record_peer_position(write(&sink, 1, 1, 1).await);
         assert_eq!(take(&mut closed).await, [minute_revision(1, 1), minute_revision(2, 0)]);
 
-        // Roll back both records despite their replication, and reuse their numbers under the next token.
+        // Roll back both records even though they were replicated, and reuse their sequence numbers under the next
+        // fencing token.
         sink.seal(token(2)).await.unwrap();
         sink.acknowledge(vec![epoch_of(2, "us-east-1", first)]).await.unwrap();
         let make = |prev| batch(token(2), prev, BatchKind::EpochStart, Vec::new());

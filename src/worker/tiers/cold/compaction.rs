@@ -146,7 +146,7 @@ mod tests {
     use crate::tiers::cold::tests::data_file;
     use cryptorun_core::types::position::Hash;
 
-    const NOON: u64 = 1_768_046_400_000; // 2026-01-10
+    const NOON: u64 = 1_768_046_400_000; // Noon UTC on 2026-01-10, in milliseconds since the Unix epoch.
     const MINUTE: u64 = 60_000;
 
     fn file(date: &str, at: u64, bytes: u64, merged: bool) -> TableFile {
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_busy_day_ends_in_few_large_files_that_are_left_alone() {
-        let (mut files, _, _) = simulate_days(2, 500_000); // 240 MB a day.
+        let (mut files, _, _) = simulate_days(2, 500_000); // This commit size adds up to 240 MB a day.
         files.retain(|stored| stored.file.date == "2026-01-10");
         assert!(
             files.len() < 9 && files.iter().all(|stored| stored.file.bytes <= OUTPUT_BYTES_MAX)

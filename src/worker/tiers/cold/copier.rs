@@ -178,7 +178,7 @@ impl Copier {
         Self { veto: Box::new(veto), ..self }
     }
 
-    /// Fails with the veto's reason if the tables may not be stored in their configured location.
+    /// Fails with the reason if the tables may not be stored in their configured location.
     pub fn ensure_allowed(&self) -> io::Result<()> {
         (self.veto)()
             .map_or(Ok(()), |reason| Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)))

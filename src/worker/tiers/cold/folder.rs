@@ -32,7 +32,7 @@ const TEMP_EXTENSION: &str = "merging";
 /// A scope's tables in this region.
 pub struct Folder {
     pub(super) storage: Box<dyn Storage>,
-    /// The disk that holds `stage`, and also the tables unless they are remote.
+    /// The disk that holds the staging folder. It also holds the tables, unless they are in remote storage.
     pub(super) disk: Arc<dyn Disk>,
     pub(super) stage: PathBuf,
     /// Counter for unique temporary file names: a cancelled compaction may still be writing when the next starts.
@@ -100,7 +100,8 @@ impl Folder {
 
     /// Returns the `files` that are absent or have the wrong length.
     pub fn missing(&self, table: &str, mut files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
-        // List each day once: in a bucket, listing a thousand files costs about as much as checking one.
+        // List each day's folder once instead of checking each file: in a bucket, listing a thousand files costs about
+        // as much as checking one.
         let days: BTreeSet<&str> = files.iter().map(|file| file.date.as_str()).collect();
         let mut lengths = BTreeMap::new();
         for day in days {

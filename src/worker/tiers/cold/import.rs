@@ -70,7 +70,7 @@ pub struct ImportBatch {
     /// Whether to count the rows without storing them.
     pub is_dry: bool,
     pub skips_conflicts: bool,
-    /// By source, the time from which the live feed supplies the trades.
+    /// For each source, the time from which its trades come from the live feed.
     pub live_from_us: BTreeMap<String, u64>,
 }
 
@@ -88,7 +88,7 @@ pub struct ImportQueue {
     waiting: Mutex<VecDeque<(ImportJob, ImportResultSender)>>,
     /// Wakes the writer when there is import work to do.
     pub work_available: Arc<Notify>,
-    /// The import id, user and revert flag of the latest audit entries.
+    /// The imports and reverts that were most recently written to the audit log, as `(import id, user, is_revert)`.
     audited: Mutex<VecDeque<(String, String, bool)>>,
 }
 

@@ -12,7 +12,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-/// Bytes between background syncs. Smaller files, including all files in the simulator, never start a thread.
+/// How many bytes are written between background syncs. A smaller file never starts a sync thread, and all files in the
+/// simulator are smaller.
 const SYNC_EVERY_BYTES: u64 = 32 << 20;
 
 pub struct IncomingFile {

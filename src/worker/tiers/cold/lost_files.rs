@@ -46,7 +46,8 @@ impl PendingLosses {
         lock(&self.0).entry(table.to_owned()).or_default().insert(file);
     }
 
-    /// Discards all pending losses when this worker stops writing. They must be reported again to the next holder.
+    /// Forgets the files that are marked as lost but not yet removed. Called when this worker stops writing; the files
+    /// must then be reported again to the next lease holder.
     pub fn clear(&self) {
         lock(&self.0).clear();
     }

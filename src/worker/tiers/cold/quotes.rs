@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How long quotes are buffered: long enough to page approvers and move the scope.
+/// How long quotes are buffered. This is long enough to alert the people who approve a failover, and to move the scope
+/// to another region.
 const BUFFER_SECONDS: u64 = 30 * 60;
 /// Maximum seconds of one pair's quotes per version. The rest goes into later versions.
 const SECONDS_PER_VERSION_MAX: u64 = 10 * 60;
@@ -102,7 +103,7 @@ impl RecentQuotes {
 /// The holder's cursor over the buffered quotes that are not yet in the table.
 pub struct NewQuotes {
     recent: Arc<RecentQuotes>,
-    /// The last second that the table has, by pair.
+    /// For each pair, the last second for which the `quotes` table has a row.
     last: BTreeMap<String, u64>,
 }
 

@@ -84,7 +84,7 @@ pub struct Inventory {
     pub files: u64,
     pub rows: u64,
     pub bytes: u64,
-    /// Files of the scanned version that compaction has since replaced and that are past their retention.
+    /// The number of the scanned version's files that compaction has since replaced and that are past their retention.
     pub cleaned: u64,
     /// The day at which to resume after a partial scan.
     pub next: Option<String>,
@@ -97,7 +97,8 @@ pub struct Inventory {
     /// The number of published versions beyond the last version in this worker's store.
     pub ahead: u64,
     pub missing_paths: Vec<String>,
-    /// The first version whose previous hash does not match its predecessor.
+    /// The number of the first version that breaks the hash chain: the hash that it records for its predecessor is
+    /// wrong.
     pub breaks_at: Option<u64>,
     /// The number of versions whose hash chain is verified, and the head hash after them.
     verified_chain: Option<(u64, Hash)>,
@@ -131,7 +132,8 @@ pub struct TableReplica {
     scan_lock: tokio::sync::Mutex<()>,
     /// The checkpoints that this process has written or verified, by table and version.
     checkpoints: Mutex<BTreeMap<(String, u64), WrittenCheckpoint>>,
-    /// For each table, the version below which log entries were skipped in order to publish the newest first.
+    /// For each table, the version below which log entries have not been written yet, because the newest versions were
+    /// published first.
     skipped: Mutex<BTreeMap<String, u64>>,
     pub damage: DamageLog,
 }
@@ -236,7 +238,8 @@ impl TableReplica {
                 let files = store.files(table, now.version.at.min(retention.since))?;
                 Ok(Some((now, retention, files)))
             });
-            // Report files that block publication only in the first part of a partial scan.
+            // A partial scan takes several requests. Only the request that starts at a table's first day reports the
+            // missing files that block publication.
             let is_first = day.is_empty();
             let blocking_files = blocking_files.iter().filter(|it| is_first && it.table == table);
             let blocking_files = blocking_files.map(|it| it.file.path());
@@ -387,7 +390,8 @@ impl TableReplica {
         if files.is_empty() {
             return files;
         }
-        // Only live files count as damage. A region that was far behind may not have fetched replaced files yet.
+        // Only a missing file of the latest version counts as damage. A region that was far behind may not have fetched
+        // the replaced files yet.
         let live = BTreeSet::from_iter(self.copier.live_files(table).await.unwrap_or_default());
         for file in files.iter().filter(|file| live.contains(file)) {
             self.damage.record_damage(table, file);
@@ -407,7 +411,8 @@ impl TableReplica {
         missing
     }
 
-    /// Returns the next versions of a table, starting at number `from`, among the records up to `upto`.
+    /// Returns the next batch of a table's versions, starting at number `from`. Only log records up to sequence number
+    /// `upto` are considered.
     async fn page(
         &self,
         table: &str,

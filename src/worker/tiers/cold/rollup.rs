@@ -48,12 +48,12 @@ pub struct RollupOutput {
     /// New one-minute candles. Each changed candle has a higher revision than the stored one.
     pub minutes: Vec<TableCandle>,
     pub longer: Vec<(Interval, TableCandle)>,
-    /// The minutes that become complete once these rows are written.
+    /// The minutes for which the table will be missing no candle once these rows are written.
     pub complete_minutes: CompleteMinutes,
 }
 
 impl Rollup {
-    /// Resumes from the table's complete minutes.
+    /// Resumes the rollup, given the minutes for which the table is already missing no candle.
     pub fn resume(&mut self, complete_so_far: CompleteMinutes) {
         self.complete_minutes = complete_so_far;
     }
@@ -98,7 +98,7 @@ impl Rollup {
         Ok(summed)
     }
 
-    /// Returns the work for each day, and the minutes that become complete.
+    /// Returns the rollup work for each day, and the minutes for which the table will then be missing no candle.
     fn plan(
         &mut self,
         minutes: Vec<TableCandle>,
@@ -120,8 +120,8 @@ impl Rollup {
             let Some(last) = before.max(minutes.last().copied()) else { continue };
             let settled_to = progress.settled_to(&pair);
             let over = settled_to.max(last + 1);
-            // Longer candles that ended before the table's last minute are already written. Of the later ones, only
-            // those that contain that minute have trades.
+            // The longer candles that ended before the table's last minute are already written. Among those that end
+            // later, only the candles that contain the table's last minute have stored trades.
             let open = before.map(|last| (last, last + 1));
             let changed = minutes.iter().map(|minute| (*minute, 0));
             let candles = changed.chain(open).flat_map(|(minute, behind)| {
@@ -141,8 +141,9 @@ impl Rollup {
             }
             let near_import =
                 |minute: &u64| imported.get(&pair).is_some_and(|it| it.contains(*minute));
-            // If imported trades adjoin the first live minute, the range of complete minutes need not reach before it:
-            // each earlier minute's own `complete` flag shows its gaps.
+            // If imported trades adjoin the first live minute, only the minutes from there on must be in
+            // `complete_so_far`. For each earlier minute, the `complete` flag of its own candle shows whether trades
+            // are missing.
             let import_boundary = complete_so_far.first().filter(near_import);
             for (interval, first) in due {
                 let end = first + interval.minutes();
@@ -164,7 +165,7 @@ impl Rollup {
     }
 }
 
-/// Returns the range of a pair's minutes, up to `last`, that becomes complete.
+/// Returns the new range of a pair's minutes, ending no later than `last`, for which the table is missing no candle.
 fn newly_complete_range(
     before: Option<u64>,
     new: &BTreeSet<u64>,
@@ -177,7 +178,8 @@ fn newly_complete_range(
     let gained = match (before.filter(|_| is_contiguous), new) {
         (Some(before), _) => IdRange { first: before, last },
         (None, Some(new)) => IdRange { first: new, last },
-        // Records were skipped, so start a separate range that later minutes can extend without bridging the gap.
+        // Some warm records were never archived, so candles may be missing. Start a separate range after the gap, which
+        // later minutes can extend.
         (None, None) => {
             let closed = to.checked_sub(1).filter(|closed| *closed > behind)?;
             IdRange { first: closed, last: closed }
@@ -242,7 +244,7 @@ struct IntervalAggregator {
     due: BTreeMap<String, DueIntervals>,
     /// The latest minute, held back because a higher revision may still replace it.
     last: Option<TableCandle>,
-    /// The longer candles due for the current pair. `sums` has their running totals.
+    /// The longer candles that must be computed for the current pair. `sums` has their running totals.
     wanted: DueIntervals,
     sums: BTreeMap<(Interval, u64), TableCandle>,
     done: RollupOutput,

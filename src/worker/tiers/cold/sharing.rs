@@ -34,12 +34,12 @@ impl Sharing {
         Ok(sharing)
     }
 
-    /// Shares a staged file before it is moved into its table.
+    /// Lets the group read a staged file. Called before the file is moved into its table.
     pub fn share_file(&self, path: &Path) -> io::Result<()> {
         self.grant(path, 0o640)
     }
 
-    /// Shares a folder and its ancestors within the table.
+    /// Lets the group read a folder and its ancestors within the table.
     pub fn share_folder(&self, folder: &Path) -> io::Result<()> {
         let in_table = |path: &&Path| path.starts_with(&self.root) && *path != self.root;
         folder.ancestors().take_while(in_table).try_for_each(|folder| self.grant(folder, 0o750))

@@ -65,7 +65,7 @@ pub struct DiskStorage {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     sharing: Option<Sharing>,
-    /// Folders in which publishing failed. Files that are visible there may not be durable yet.
+    /// The folders into which moving a staged file failed. Files that are visible there may not be durable yet.
     unsynced: Mutex<BTreeSet<PathBuf>>,
 }
 

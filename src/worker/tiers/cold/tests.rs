@@ -60,7 +60,7 @@ const EAST: &str = "us-east-1";
 const NO_PEER: &str = "absent";
 const WEST: &str = "us-west-2";
 
-/// Fake transport that calls the other region's data service directly, once that is set.
+/// A fake transport that calls the other region's data service directly, once the test has set `service`.
 struct DirectPeer {
     from: &'static str,
     service: OnceLock<Arc<DataService>>,
@@ -327,7 +327,7 @@ impl Site {
     }
 }
 
-/// Returns the description of a file of one row with this content.
+/// Returns the metadata of a data file that has this content and one row.
 pub(super) fn data_file(content: &[u8]) -> DataFile {
     let (date, hash, bytes) = ("2026-01-10".to_owned(), Hash::of(content), content.len() as u64);
     DataFile { date, hash, bytes, rows: 1, first_us: 1, last_us: 2, ..DataFile::default() }
@@ -360,7 +360,7 @@ async fn pair() -> (Site, Site, TableWriter, Follower) {
     pair_with_residency(None).await
 }
 
-/// Returns the same as [`pair`], with the first region's tables restricted to the region `home`.
+/// Returns the same as [`two_regions`], with the first region's tables restricted to the region `home`.
 async fn pair_with_residency(home: Option<&str>) -> (Site, Site, TableWriter, Follower) {
     let (east, west) = (site(EAST, WEST), site(WEST, EAST));
     east.peer_link.service.set(west.service(EAST)).ok().unwrap();
@@ -394,7 +394,7 @@ async fn replicated_version_is_published_and_lost_files_are_refetched() {
     step(&mut follower).await;
     assert_eq!(east.scan_counts(false).await, (1, 0, 0));
 
-    // Reread the event log, as after a takeover. No trade is written twice.
+    // Restart the writer so that it rereads the event log, as after a takeover. No trade may be written twice.
     writer.end();
     writer.begin().await.unwrap();
     assert_eq!(east.commit(&mut writer).await, 0);
@@ -496,7 +496,7 @@ async fn file_marked_lost_is_omitted_from_later_versions() {
     // A new replica catches up on the earlier versions without the lost file.
     let new = new_replica_of(&east).await;
     assert_eq!((new.scan_counts(true).await, new.ids().await.len() as u64), ((2, 0, 0), rest));
-    // The next version also omits the file, and no loss is pending.
+    // The next version also omits the lost file, and no file is left waiting for removal.
     east.ingest_trades(20..22).await;
     east.commit(&mut writer).await;
     assert_eq!(writer.next_maintenance_write(token(1)).await.unwrap().count, 0);
@@ -600,7 +600,7 @@ async fn compaction_rolled_back_by_promotion_replaces_no_files() {
     let known = east.sink.view().end;
     east.merge(&mut writer).await;
     assert_eq!(east.live_files().await.len(), 1);
-    // The other region takes over without the compaction's record.
+    // The other region takes over without having received the log record of the compaction.
     for site in [&east, &west] {
         site.join_epoch(2, WEST, known).await;
         assert_eq!(site.ids().await, (100..132).collect::<Vec<_>>());

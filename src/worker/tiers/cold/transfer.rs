@@ -48,7 +48,7 @@ pub enum FilePart {
     More(Bytes),
     /// The file's final bytes.
     Last(Bytes),
-    /// The file was cleaned up, and is no longer needed.
+    /// The sender has deleted the file in a cleanup, because the file is no longer needed.
     Cleaned,
     /// The sender should have the file, but does not.
     Missing,
@@ -85,7 +85,7 @@ impl FilePart {
     }
 }
 
-/// Serves the [`FILES`] stream from each scope's tables.
+/// Serves file transfer streams ([`FILES_STREAM_KIND`]) from each scope's tables.
 pub struct FileServer(pub BTreeMap<ScopeId, Arc<Copier>>);
 
 #[async_trait]

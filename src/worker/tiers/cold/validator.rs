@@ -30,7 +30,7 @@ use tokio::time::timeout;
 /// How many of each table's newest files every validation reads. The scrub covers the rest.
 const RECENT_FILES_MAX: usize = 8;
 const RECENT_FILE_BYTES_MAX: u64 = 4 << 20;
-/// How long a renewal report waits for the store.
+/// How long the status report that accompanies a lease renewal waits for the version store.
 const REPORT_WAIT: Duration = Duration::from_millis(200);
 /// Maximum number of damaged versions to restore individually. With more, the store is rebuilt.
 const RESTORED_VERSIONS_MAX: u32 = 1_000;
@@ -209,7 +209,8 @@ impl Validator for TableValidator {
         heads.map(|heads| encode(&heads)).map_err(|error| ServiceError(error.to_string()))
     }
 
-    /// Reports row counts in trades, which users expect, instead of in table versions, which the log counts.
+    /// Makes the scope's status report count trades, which users expect. The log's own row counts are numbers of table
+    /// versions.
     async fn extend_report(&self, report: &mut ScopeReport) {
         if !self.peers.session.has_cluster_version(CHECKS_SINCE) {
             if self.replica.inventory().values().any(|table| table.missing > 0) {
@@ -220,13 +221,15 @@ impl Validator for TableValidator {
         let versions = &self.replica.copier.versions;
         report.rows = match versions.observer().added() {
             Some(added) => added,
-            // Underreporting is safe: it overstates the possible loss of a promotion to this region.
+            // Report zero if the count is unavailable. A count that is too low is safe, because it only overstates how
+            // much a promotion to this region could lose.
             None => {
                 let added = timeout(REPORT_WAIT, versions.run_query(|it| it.trades_added())).await;
                 added.ok().and_then(Result::ok).unwrap_or(0)
             }
         };
-        // Update the counts in the sink, because the merge plan and the merge identify forks by a digest of them.
+        // Update the forks' row counts in the sink itself: planning and performing a merge both identify the forks by a
+        // digest that includes these counts.
         drop(timeout(REPORT_WAIT, self.sink.count_fork_rows_with(count_new_trades)).await);
         report.forks = self.sink.view().forks;
     }

@@ -57,7 +57,7 @@ impl VersionEntry {
     /// Encodes the entry as one row of a log record.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.bytes.len() + self.table.len() + 16);
-        out.push(u8::try_from(self.table.len()).unwrap_or(0)); // At most `TABLE_NAME_BYTES_MAX`.
+        out.push(u8::try_from(self.table.len()).unwrap_or(0)); // The name is at most `TABLE_NAME_BYTES_MAX` bytes long, so its length fits in one byte.
         out.extend(self.table.as_bytes());
         out.extend(self.version.number.to_le_bytes());
         out.extend(u32::try_from(self.bytes.len()).unwrap_or(u32::MAX).to_le_bytes());
@@ -107,8 +107,8 @@ pub struct VersionTable;
 pub type VersionStore = SqliteStore<VersionTable>;
 pub type SharedVersionStore = SharedStore<VersionTable>;
 
-/// SQL that creates the `version` and `ids` tables. `ids` has each record's trade ids, and under `seq` 0 the union of
-/// those that can no longer be rolled back.
+/// SQL that creates the `version` and `ids` tables. `ids` holds the trade ids of each log record. The ids of all
+/// records that can no longer be rolled back are merged under `seq` 0.
 macro_rules! create_tables {
     ($prefix:literal) => {
         concat!(
@@ -124,7 +124,8 @@ macro_rules! create_tables {
     };
 }
 
-/// The `SELECT` clause that [`read_entry_row`] expects. Versions staged by an older release have no checksum.
+/// The `SELECT` clause that [`read_entry_row`] expects. The checksum is null for versions that an older release copied
+/// from another region's snapshot.
 macro_rules! select_entry {
     () => {
         "SELECT name, number, entry, coalesce(sum = checksum(name, number, seq, entry), 1)"
@@ -173,7 +174,8 @@ impl TierTables for VersionTable {
         recovery::for_each_version(db, "staged_", |_, _| Ok(()))
     }
 
-    /// Salvages all versions or none, because a gap would lose track of files that readers need.
+    /// Recovers the versions from a damaged database. Recovers all or none, because a missing version would lose track
+    /// of files that readers need.
     fn salvage(
         db: &Connection,
         _: Position,
@@ -396,7 +398,7 @@ impl SqliteStore<VersionTable> {
     }
 
     pub fn tables(&self) -> Result<Vec<String>, StoreError> {
-        // One index seek per table, regardless of the number of versions.
+        // Find each next table name with one index seek, so that the cost does not depend on the number of versions.
         let (next, mut names) = ("SELECT min(name) FROM version WHERE name > ?1", Vec::new());
         loop {
             let last = names.last().map_or("", String::as_str);

@@ -117,7 +117,8 @@ pub struct TableWriter {
     pending_import_reply: Option<(ImportResultSender, ImportJobResult)>,
     watermarks: BTreeMap<Source, u64>,
     refills: Option<mpsc::Receiver<Refill>>,
-    /// Resolved conflicts whose winning payload still has to be checked against the stored row.
+    /// Conflicts between two versions of a trade that have been resolved, but whose winning version still has to be
+    /// compared with the stored row.
     corrections: Vec<Conflict>,
     /// Provides the cluster version and this host's clock offset.
     session: Option<Arc<SessionState>>,
@@ -129,17 +130,17 @@ struct WriterState {
     /// Ids of the trades that are in the table or about to be written, by source.
     ids: IdsBySource,
     new: Vec<TableTrade>,
-    /// Time ranges that the pending imported rows without ids cover, by source.
+    /// For each source, the time ranges spanned by the buffered imported rows that have no trade ids.
     covers: IdsBySource,
-    /// The ids that imports own.
+    /// The ids of the rows that were added by imports, by source.
     imported: IdsBySource,
     /// Live trades that have the same id as an imported row. Each is written after that row is removed.
     displacing: BTreeMap<(String, u64), TableTrade>,
     removal: Option<Removal>,
     /// Whether an import batch has arrived since the last version of live trades.
     is_importing: bool,
-    /// Import batches from a fork merge that are still to be written. `Some` until a version of live trades follows
-    /// them.
+    /// The import batches recovered from a fork that are still to be written. This stays `Some` until a version of live
+    /// trades has been written after them.
     merged_imports: Option<VecDeque<ForkedVersion>>,
     /// The id and time of the last trade in the latest import batch, by source.
     last_imported: BTreeMap<String, (u64, u64)>,
@@ -230,13 +231,14 @@ impl TableWriter {
         }
     }
 
-    /// Enables refills and corrections, and flags versions that are written under clock drift.
+    /// Lets the writer receive missing and corrected trades through `refills`. Also makes it flag the versions that it
+    /// writes while the host's clock is drifting.
     #[must_use]
     pub fn with_repairs(self, refills: mpsc::Receiver<Refill>, session: Arc<SessionState>) -> Self {
         Self { refills: Some(refills), session: Some(session), ..self }
     }
 
-    /// Enables completeness proofs: each record states how far the table's trades are proven.
+    /// Makes each log record state the time up to which the table is known to have every trade of each source.
     #[must_use]
     pub fn with_proofs(self, prover: Prover) -> Self {
         Self { prover: Some(prover), ..self }
@@ -329,7 +331,7 @@ impl TableWriter {
         let replaces = !replaced.is_empty();
         let declared = self.versions().run_query(move |store| {
             if replaces {
-                store.verify_files(table)?; // Otherwise a damaged row would spread to every region's log.
+                store.verify_files(table)?; // Verify the file list first, or a damaged row of that list would spread to every region's log.
             }
             let now = WallTime(u64::MAX);
             Ok((
@@ -341,8 +343,8 @@ impl TableWriter {
         });
         let (last, settings, stated, ownership) = declared.await?;
         if let Some(ownership) = ownership {
-            // An earlier import no longer owns the ids that this version removes, or the time-based ids that this
-            // version adds again.
+            // Record which ids stop belonging to an earlier import: the ids that this version removes, and the
+            // time-based ids (given to rows without a trade id) that it adds again.
             let mut changed = ids.clone();
             for (source, released) in &notes.released {
                 let released = released.iter().map(|it| IdRange { first: it.first, last: it.last });
@@ -378,7 +380,8 @@ impl TableWriter {
         self.run_blocking(write).await?
     }
 
-    /// Builds a version that adds `trades`. `ids` initially holds the time ranges covered by rows without ids.
+    /// Builds a version that adds `trades`. The caller passes in `ids` the time ranges spanned by imported rows that
+    /// have no trade ids.
     async fn build_trades_version(
         &self,
         trades: Vec<TableTrade>,
@@ -525,7 +528,7 @@ impl TierWriter for TableWriter {
         self.advance_expiry();
         let Some(writing) = &mut self.writing else { return Ok(ready) };
         if !writing.displacing.is_empty() {
-            ready.acknowledge_up_to = LogOffset::default(); // Do not acknowledge the events until these trades are written.
+            ready.acknowledge_up_to = LogOffset::default(); // Do not acknowledge any events until the live trades that replace imported rows are written.
         }
         let held =
             |source: &Source| writing.ids.get(&source.to_string()).cloned().unwrap_or_default();

@@ -21,8 +21,8 @@ use std::error::Error;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Time between summary exchanges. It can be long: live trades are replicated separately, and summaries only reveal
-/// older holes.
+/// Time between exchanges of trade id summaries. It can be long, because live trades are replicated separately and the
+/// summaries only reveal older gaps.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(120);
 /// Delay before contacting a worker that is new or did not respond.
 const EXCHANGE_RETRY: Duration = Duration::from_secs(2);
@@ -34,7 +34,8 @@ pub struct CoverageSummary {
     pub(super) worker: String,
     pub(super) sources: Vec<SourceSummary>,
     pub(super) conflicts: Vec<Conflict>,
-    /// Name hashes of resident sources with their home region, so that other regions reject imports of them.
+    /// For each source whose data must stay in one region, the hash of its name and that region. Other regions use this
+    /// to reject imports of those sources.
     pub(super) resident: Vec<(Hash, RegionName)>,
 }
 
@@ -59,7 +60,7 @@ pub struct TradesRequest {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct TradesPage {
     pub(super) trades: Vec<Trade>,
-    /// `None` once the search has ended.
+    /// The segment and offset at which the search continues, or `None` once it has ended.
     pub(super) cursor: Option<(u64, u64)>,
 }
 
@@ -92,7 +93,8 @@ impl CoverageTracker {
 
     /// Exchanges summaries with another worker. Returns whether the exchange succeeded.
     pub(super) async fn exchange(&self, (region, peer_id): (RegionName, u64)) -> bool {
-        // Until the residency rules arrive from the cluster, a summary would wrongly list no sources.
+        // Wait for the data residency rules from the cluster. Without them no source may be shared, so the summary
+        // would wrongly be empty.
         if !self.config.hot.knows_residencies() {
             return false;
         }

@@ -1,7 +1,8 @@
-//! Venue facts (a source's latest trade, skipped ids and id series), and their exchange between regions.
+//! Venue facts, and their exchange between regions. A venue fact is something that a venue revealed about a source: its
+//! latest trade, ids that it skipped, or the start of a new id series (a restart of its trade numbering).
 //!
-//! Sharing facts lets a region that cannot reach a venue prove that a pair is quiet, and spreads the venue requests
-//! over the regions.
+//! Sharing facts lets a region that cannot reach a venue confirm that a pair has had no new trades, and spreads the
+//! venue requests over the regions.
 
 use super::CoverageTracker;
 use crate::ingest::feed::{Fact, Latest};
@@ -18,16 +19,19 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Faster polling at startup, because a worker with an empty event log waits for the first region's facts.
+/// The polling interval at startup. It is short because a worker with an empty event log waits until another region has
+/// told it how the venues currently number their trades.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Time between requests for all facts, in case the other worker has restarted and reset its change counter.
+/// Time between requests for everything that another worker has learned from the venues, not just the changes. That
+/// worker may have restarted and reset its change counter.
 const FULL_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// One source's venue facts. Changes are numbered, so that another region can request only newer ones.
+/// Information from the venue about one source: its latest trade, skipped ids and restarts of the trade numbering.
+/// Changes are numbered, so that another region can request only newer ones.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct SourceFacts {
     pub not_issued: IdSet,
-    /// The first trade of the newest id series; `None` if the source has had only one series.
+    /// The first trade after the venue last restarted its trade numbering, or `None` if it never did.
     pub series: Option<TradeMark>,
     #[serde(skip)]
     pub latest: Option<Latest>,
@@ -37,7 +41,8 @@ pub(super) struct SourceFacts {
     latest_change: u64,
 }
 
-/// The response to [`FACTS`], whose request is the `change` of the previous response, or 0.
+/// The response to a [`FACTS`] request for what a worker has learned from the venues. The request carries the `change`
+/// number of the previous response, or 0 to get everything.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FactsPage {
     pub change: u64,
@@ -45,7 +50,8 @@ pub(super) struct FactsPage {
 }
 
 impl SourceFacts {
-    /// Records a fact as change number `change`. Returns whether the fact was new.
+    /// Records what the venue revealed (its latest trade, skipped ids or a numbering restart) as change number
+    /// `change`. Returns whether the information was new.
     pub fn apply(&mut self, fact: Fact, change: u64) -> bool {
         match fact {
             Fact::Latest(latest) if Some(latest) > self.latest => {
@@ -55,7 +61,7 @@ impl SourceFacts {
             Fact::NotIssued(ids) if ids.first <= ids.last && !self.not_issued.contains_all(ids) => {
                 self.not_issued.insert_range(ids);
             }
-            // If two starts are reported for the same series, the earlier one is correct.
+            // If two first trades are reported for the same restart of the numbering, the earlier trade is correct.
             Fact::SeriesBegan(first)
                 if self.series.is_none_or(|known| series_rank(first) > series_rank(known)) =>
             {
@@ -67,7 +73,8 @@ impl SourceFacts {
         true
     }
 
-    /// Returns the facts that changed after `change`; all for 0.
+    /// Returns the latest trade, skipped ids and numbering restart that changed after change number `change`. Returns
+    /// all of them if `change` is 0.
     pub fn since(&self, change: u64) -> impl Iterator<Item = Fact> {
         let numbering =
             self.not_issued.ranges().map(Fact::NotIssued).chain(self.series.map(Fact::SeriesBegan));
@@ -75,15 +82,16 @@ impl SourceFacts {
         numbering.filter(move |_| change == 0 || self.numbering_change > change).chain(latest)
     }
 
-    /// Returns whether a trade's id belongs to a series that had ended before the trade's time. This happens when a
-    /// worker starts with an empty event log and cannot learn the current series from another region.
+    /// Returns whether a trade happened after the venue restarted its numbering, but has an id of the old numbering.
+    /// This happens when a worker starts with an empty event log and cannot learn of the restart from another region.
     pub fn is_misnumbered(&self, trade: TradeMark) -> bool {
         self.series
             .is_some_and(|first| trade.id < series::offset(first.id) && trade.at_us >= first.at_us)
     }
 
-    /// Returns the facts that follow if `trade` starts a new id series, in case a crash lost the venue's own facts. The
-    /// id after `last`, the highest id received before, stays a hole until another region or the venue resolves it.
+    /// If `trade` is the first after a restart of the venue's numbering, returns that restart and the ids that it
+    /// skipped, in case a crash lost the feed's own record of them. `last` is the highest id received before. The id
+    /// after `last` still counts as missing until another region or the venue settles whether it exists.
     pub fn implied_by(&self, last: Option<u64>, trade: &Trade) -> Vec<Fact> {
         let known = self.series.map(|first| first.id).max(last).map(series::offset);
         let is_later_series = Some(series::offset(trade.id)) > known;
@@ -98,7 +106,8 @@ fn series_rank(first: TradeMark) -> impl Ord {
 }
 
 impl CoverageTracker {
-    /// Waits until facts from another region have been received and passed to the feeds.
+    /// Waits until another region has sent what it learned from the venues, such as skipped ids and numbering restarts,
+    /// and that has been passed to the feeds.
     pub async fn wait_for_peer_facts(&self) {
         drop(self.has_peer_facts.subscribe().wait_for(|has_peer_facts| *has_peer_facts).await);
     }
@@ -144,7 +153,8 @@ impl CoverageTracker {
         Some((peer_id, decode(&body).ok()?))
     }
 
-    /// Sends skipped ids and new id series to the feeds, so that they stop waiting for those ids and follow the series.
+    /// Tells the feeds which ids the venues skipped and where they restarted their numbering, so that the feeds stop
+    /// waiting for those ids and use the new numbering.
     async fn send_numbering_to_feeds(&self) {
         let numbered = self.ledger.numbering_facts();
         let resume =

@@ -33,7 +33,8 @@ use std::time::Duration;
 
 /// The ledger's file name, relative to the data directory.
 const FILE: &str = "coverage.json";
-/// Every summary carries the conflicts, so only the newest are kept. The audit log has all of them.
+/// The maximum number of trade conflicts that are kept. Every summary sent to another worker includes them, so only the
+/// newest are kept. The audit log has all of them.
 const CONFLICTS_MAX: usize = 256;
 /// A worker that has sent no summary for this long is assumed to have left the cluster.
 const PEER_EXPIRY: Millis = Millis::days(7);
@@ -49,7 +50,8 @@ struct State {
     sources: BTreeMap<Source, SourceRecord>,
     peers: Vec<PeerRecord>,
     conflicts: Vec<Conflict>,
-    /// Number of new facts recorded since this process started.
+    /// Counts what has been newly learned from the venues (latest trades, skipped ids and numbering restarts) since
+    /// this process started.
     changes: u64,
 }
 
@@ -68,7 +70,7 @@ struct SourceRecord {
     lost: IdSet,
     /// Trade times by id, for the first trade that any region received and for both ends of each id range.
     times_us: BTreeMap<u64, u64>,
-    /// The lowest live id that each scope has ever held.
+    /// For each scope, the lowest id of a live (not imported) trade that the scope has ever held.
     tier_starts: BTreeMap<ScopeId, u64>,
     /// The highest id in the segments that the event log has deleted.
     #[serde(skip)]
@@ -78,7 +80,8 @@ struct SourceRecord {
     /// The first id that the event log should have by now.
     #[serde(skip)]
     due_from: Option<u64>,
-    /// An id below `due_from` that becomes due after [`BACKFILL_GRACE`], and when it became known.
+    /// An id below `due_from` that another region has, with the time at which this region learned of it. The id becomes
+    /// the new `due_from` after [`BACKFILL_GRACE`].
     #[serde(skip)]
     due_next: Option<(BootTime, u64)>,
 }
@@ -103,7 +106,8 @@ impl Ledger {
             log.findings().repaired(StoredPart::Coverage, "derived from the event log");
             None
         });
-        // The log's resume points omit holes left by the repair, so they are used only if there is no saved ledger.
+        // Without a saved ledger, derive one from the positions at which the feeds would resume. This is only a
+        // fallback, because those positions do not list the gaps that the coverage repair has left.
         let is_derived = saved.is_none();
         let mut state = saved.unwrap_or_default();
         let resume = log.all_resume_points();
@@ -162,12 +166,14 @@ impl Ledger {
         }
     }
 
-    /// Records a venue fact. Returns whether the fact was new.
+    /// Records what a venue revealed about a source: its latest trade, skipped ids or a numbering restart. Returns
+    /// whether the information was new.
     pub fn record_fact(&self, source: &Source, fact: Fact) -> bool {
         lock(&self.0).record_fact(source, fact)
     }
 
-    /// Returns the evidence used to prove that a source's time ranges are complete.
+    /// Returns a source's skipped ids, lost ids and known trade times, which determine the time ranges for which no
+    /// trade is missing.
     pub fn evidence(&self, source: &Source) -> IdEvidence {
         let (not_issued, lost) = (self.not_issued(source), self.lost(source));
         let state = lock(&self.0);
@@ -184,13 +190,14 @@ impl Ledger {
         skipped.map(|skipped| skipped.without(&state.available(source))).unwrap_or_default()
     }
 
-    /// Returns whether a later id series has replaced the series of `id`.
+    /// Returns whether the venue has restarted its trade numbering since it issued `id`.
     pub fn has_series_ended(&self, source: &Source, id: u64) -> bool {
         let first = lock(&self.0).sources.get(source).and_then(|it| it.facts.series);
         first.is_some_and(|first| id < series::offset(first.id))
     }
 
-    /// Removes trades whose ids belong to a series that had already ended. The repair refetches them with correct ids.
+    /// Removes the trades that happened after the venue restarted its numbering but have ids of the old numbering. The
+    /// coverage repair refetches them with correct ids.
     pub fn remove_misnumbered(&self, events: &mut Vec<LoggedEvent>) {
         let state = lock(&self.0);
         events.retain(|logged| match &logged.event {
@@ -211,7 +218,7 @@ impl Ledger {
         FactsPage { change: state.changes, facts: facts.collect() }
     }
 
-    /// Returns the facts of the sources whose ids are not consecutive.
+    /// Returns the skipped ids and numbering restarts of each source that has any.
     pub(super) fn numbering_facts(&self) -> Vec<(Source, SourceFacts)> {
         let state = lock(&self.0);
         let facts = state.sources.iter().map(|(source, record)| (source, &record.facts));
@@ -298,8 +305,9 @@ impl Ledger {
         lock(&self.0).first_in_log(source)
     }
 
-    /// Returns the first id that a scope should have: the first live trade that it ever held, or an earlier one that an
-    /// event log holds, but then not below `due_from`. Imported history before the first live trade may have gaps.
+    /// Returns the first trade id that a scope should have. That is the first live trade that the scope ever held,
+    /// unless an event log holds an earlier trade; such an earlier trade counts only from the id `due_from` on.
+    /// Imported history before the first live trade may have gaps.
     pub fn first_in_tier(
         &self,
         scope: &ScopeId,
@@ -340,7 +348,8 @@ impl Ledger {
             let others = others.max();
             let record = state.record(&source);
             let first = record.advance_start(lowest, now);
-            // Ignore ids of a series whose start is not known yet: the whole jump in ids would count as a hole.
+            // Ignore another region's ids from after a numbering restart that this region does not know of yet.
+            // Otherwise the whole jump in ids would count as missing trades.
             let series =
                 record.received.last().max(record.facts.series.map(|it| it.id)).map(series::offset);
             let others =
@@ -360,7 +369,8 @@ impl Ledger {
         from.map_or(0, |it| *it.1)..=to.map_or(u64::MAX, |it| *it.1)
     }
 
-    /// Checks `(id, time)` pairs against the live trades, and describes the first contradiction.
+    /// Checks that imported trades, given as `(id, time)` pairs, are in order with the live trades. Describes the first
+    /// trade that is not.
     pub fn contradiction(
         &self,
         source: &Source,
@@ -400,7 +410,7 @@ impl Ledger {
         peers.flat_map(|peer| peer.follows.iter().cloned()).collect()
     }
 
-    /// Returns the home region of a source that another worker reports as resident.
+    /// If another worker reports that a source's data must stay in one region, returns that region.
     pub fn resident_elsewhere(&self, source: &str) -> Option<RegionName> {
         let (state, hash) = (lock(&self.0), Hash::of(source.as_bytes()));
         let mut resident = state.peers.iter().flat_map(|peer| &peer.resident);
@@ -461,7 +471,8 @@ impl Ledger {
         lock(&self.0).conflicts.clone()
     }
 
-    /// Replaces each trade that lost a conflict with the winner, because a log search finds the first version stored.
+    /// Where regions had different versions of a trade, replaces the losing version in `trades` with the winning one. A
+    /// search of the event log finds the version that was stored first, which may be the losing one.
     pub fn apply_corrections(&self, trades: &mut [Trade]) {
         for conflict in lock(&self.0).conflicts.iter().filter(|it| it.is_decided()) {
             let wrong = trades.iter_mut().filter(|trade| is_same_id(trade, &conflict.kept));
@@ -532,7 +543,8 @@ impl SourceRecord {
         self.due_from.or(self.received.first())
     }
 
-    /// Returns the first id that the event log should have. That becomes `lowest` after [`BACKFILL_GRACE`].
+    /// Returns the first id that the event log should have by now. If `lowest` is below that id, `lowest` takes its
+    /// place once [`BACKFILL_GRACE`] has passed.
     fn advance_start(&mut self, lowest: u64, now: BootTime) -> u64 {
         let aged = self.due_next.take_if(|(since, _)| now - *since >= BACKFILL_GRACE);
         self.due_from = self.first_due().into_iter().chain(aged.map(|(_, id)| id)).min();

@@ -54,7 +54,7 @@ impl EventLogScrubber {
             if has_lost.swap(false, Ordering::Relaxed) || is_damaged && !is_listed {
                 let Ok(absent) = self.absent_trades().await else {
                     has_lost.store(true, Ordering::Relaxed);
-                    sleep(30 * RETRY_INTERVAL).await; // The scrub loop logs the error.
+                    sleep(30 * RETRY_INTERVAL).await; // The error is not logged here, because `scrub_loop` logs it.
                     continue;
                 };
                 self.ledger.mark_not_received(&absent);

@@ -38,7 +38,7 @@ enum Destination<'a> {
     Memory(&'a mut Vec<Trade>),
 }
 
-/// Error: the destination currently accepts no more trades.
+/// The error returned when the destination of recovered trades currently accepts no more of them.
 struct Blocked;
 
 /// Ids that neither the regions nor the venue could supply, or that the venue skipped.
@@ -289,7 +289,8 @@ impl CoverageTracker {
         }
     }
 
-    /// Sends each resolved conflict to the writer once, after the tier has stored the trade.
+    /// Sends each resolved conflict between two versions of a trade to the scope's writer. Each is sent once, after the
+    /// tier has stored the trade.
     async fn send_corrections(&self, scope: &CoveredScope, done: &mut Vec<Conflict>) {
         let mut conflicts = self.ledger.conflicts();
         done.retain(|conflict| conflicts.contains(conflict));
@@ -318,8 +319,8 @@ impl CoverageTracker {
     }
 }
 
-/// Sends a refill to the scope's writer. Times out because the writer accepts refills only between batches, and only
-/// while it is the holder.
+/// Sends missing or corrected trades to the scope's writer. The send has a timeout, because the writer accepts them
+/// only between batches, and only while it holds the lease.
 async fn send_refill(scope: &CoveredScope, refill: Refill) -> Result<(), Blocked> {
     timeout(scope.grace, scope.refills.send(refill)).await.ok().and_then(Result::ok).ok_or(Blocked)
 }

@@ -39,7 +39,8 @@ async fn holder_with_an_empty_disk_refills_from_other_regions() {
         lab.run(3, &[BTC]).await;
         lab.incomplete_candles(WEST, BTC).await;
     }
-    // Only the venue can prove the last candle. It lists no trade that the regions lack.
+    // No later trade follows the last candle, so only the venue can confirm that the candle is complete. The venue
+    // lists no trade that the regions lack.
     lab.run(20, &[]).await;
     assert_eq!(coverage(&lab, EAST, &warm(), BTC).await.holes, []);
     lab.state().is_history_down = false;

@@ -12,7 +12,7 @@ use std::sync::Mutex;
 #[derive(Default)]
 struct BrokerState {
     is_down: bool,
-    /// Clients up to this number fail forever.
+    /// The number of clients, counted from the first connection, whose requests always fail.
     broken_clients: usize,
     connections: usize,
     publish_delay: Duration,

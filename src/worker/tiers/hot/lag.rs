@@ -17,7 +17,8 @@ pub struct LagTracker {
     waiting: VecDeque<(BootTime, Source, IdRange)>,
     /// Arrival times and delays by source, in decreasing order of delay (a sliding-window maximum).
     arrivals: BTreeMap<Source, VecDeque<(BootTime, Duration)>>,
-    /// By venue, when this region was cut off. Announcements cannot arrive either, so the time since then is the lag.
+    /// For each venue, when this region lost both the venue's feed and its links to all other regions. No announcements
+    /// of trades can arrive in that state, so the time since then counts as the lag.
     silent_since: BTreeMap<VenueId, BootTime>,
 }
 

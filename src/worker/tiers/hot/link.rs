@@ -23,7 +23,8 @@ use tokio::sync::mpsc;
 /// Time between announcements of new trade ids: about two reads of a venue's socket. They are batched because each
 /// announcement wakes two processes.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(90);
-/// Minimum sleep before a due push. In a busy market, new trades wake the link earlier.
+/// The minimum time that the link sleeps while waiting to push a trade to the peer. In a busy market, new trades wake
+/// the link earlier.
 const MIN_PUSH_WAIT: Duration = Duration::from_millis(60);
 /// How often to recheck state that rarely changes: network delays, feed health and residency.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -101,7 +102,8 @@ async fn send_updates(
         let wait = {
             let recent = hot.recent();
             out.extend(own.ids_to_announce(&recent, now).map(LinkMessage::Have));
-            // Check residency again, because it can change between two polls.
+            // Check again which sources may be sent to the peer's region, because the data residency rules can change
+            // between two polls.
             let mut allowed = BTreeMap::new();
             let mut may_share = |source: &Source| {
                 *allowed.entry(source.clone()).or_insert_with(|| hot.may_share(source, region))
@@ -109,7 +111,7 @@ async fn send_updates(
             let mut peer = lock(peer);
             let mut due = peer.take_missing(past);
             if *peer.catch_up() == cursor {
-                *peer.catch_up() = rest; // No new state has reset the cursor meanwhile.
+                *peer.catch_up() = rest; // Advance the cursor only if no `State` message from the peer has reset it during the read.
             }
             due.extend(peer.take_due(&recent, now));
             due.retain(|trade| may_share(&trade.source));

@@ -4,7 +4,7 @@ use super::id_deltas::IdDeltas;
 use crate::ingest::model::{IdRange, Quote, Source, Trade, VenueId};
 use serde::{Deserialize, Serialize};
 
-/// The stream kind for event log comparisons. It shares its number space with the calls in `replication/protocol.rs`.
+/// The stream kind for event log comparisons. It must differ from the call numbers in `replication/protocol.rs`.
 pub const COMPARE: u8 = 14;
 /// A venue's stream kind is this number plus the venue's code.
 const VENUE_STREAM_BASE: u8 = 15;
@@ -15,7 +15,7 @@ pub enum LinkMessage {
     State(LinkState),
     /// Ids that the sender has received since its last state or announcement.
     Have(IdDeltas),
-    /// Trades that the receiver has not announced in time.
+    /// Trades that the receiver seems to lack, because it has not announced their ids in time.
     Trades(Vec<Trade>),
     /// All trades of `source` up to and including `at_us` have been sent.
     Complete { source: Source, at_us: u64 },
@@ -26,9 +26,11 @@ pub enum LinkMessage {
 /// The trade ids that a region has, and when it wants missing trades pushed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkState {
-    /// How long the receiver waits for an announcement of a trade before pushing that trade.
+    /// How long the receiver of this message waits for the sender to announce a trade's id, before it pushes that trade
+    /// to the sender.
     pub after_ms: u32,
-    /// Whether the receiver is the sender's first choice of peer. Only that peer pushes trades from its event log.
+    /// Whether the receiver is the first peer from which the sender wants missing trades. Only that peer also pushes
+    /// older trades from its event log.
     pub first: bool,
     pub sources: Vec<SourceState>,
 }

@@ -20,7 +20,8 @@ impl HotTier {
         for scope in self.config.scopes.keys().filter(|scope| self.is_part_of(source, scope)) {
             match self.config.access.check_residency(scope, to) {
                 Ok(()) => return Ok(()),
-                // Keep the "no directive yet" error: that scope may still allow the source.
+                // Keep an earlier "no directive yet" error: the residency rule of that scope is still unknown, and may
+                // allow the source.
                 Err(_) if matches!(result, Err(Denied::NoDirective { .. })) => {}
                 Err(denied) => result = Err(denied),
             }
@@ -43,14 +44,16 @@ impl HotTier {
         partners
     }
 
-    /// Returns the region that a source must stay in, if every scope that has it is resident.
+    /// Returns the region that a source's data must stay in, if every scope that has the source is restricted to one
+    /// region.
     pub fn home_of(&self, source: &Source) -> Option<RegionName> {
         let scopes = self.config.scopes.keys().filter(|scope| self.is_part_of(source, scope));
         let homes: Option<Vec<_>> = scopes.map(|it| self.config.access.residency(it)).collect();
         homes?.pop()
     }
 
-    /// Returns whether the cluster has sent a directive, and thus the residency, for any scope with sources.
+    /// Returns whether the data residency rule of any scope with sources is known. The rule arrives with the cluster's
+    /// directive for the scope.
     pub(crate) fn knows_residencies(&self) -> bool {
         self.data_scopes().any(|scope| self.config.session.directive(scope).is_some())
     }

@@ -19,7 +19,7 @@ pub struct PeerProgress {
     push_after: Duration,
     /// The offset of the first local trade not yet checked against the peer's ids.
     next: u64,
-    /// Trades that the peer had not announced when checked: the push deadline and the trade's offset.
+    /// The trades that will be pushed unless the peer announces them first, as `(push deadline, offset of the trade)`.
     pending_pushes: VecDeque<(BootTime, u64)>,
     /// Position in the event log while sending evicted trades that the peer lacks.
     catch_up: Option<CatchUpCursor>,
@@ -28,8 +28,8 @@ pub struct PeerProgress {
 }
 
 impl PeerProgress {
-    /// Replaces the peer's state. If this region is the peer's first choice, returns for each source the first evicted
-    /// trade that the peer lacks.
+    /// Replaces what is known about the peer with its new `State` message. If the peer wants missing trades from this
+    /// region first, returns for each source the first trade that the peer lacks and that is no longer in memory here.
     pub fn reset(&mut self, state: LinkState, recent: &RecentTrades) -> Vec<(Source, u64)> {
         let has = state.sources.iter().map(|held| {
             let mut ids: IdSet = held.ids.iter().copied().collect();
@@ -40,7 +40,8 @@ impl PeerProgress {
             (held.source.clone(), ids)
         });
         let has: BTreeMap<Source, IdSet> = has.collect();
-        // Start at the first trade that the peer lacks, because states may arrive every second.
+        // Resume checking at the first trade that the peer lacks instead of at the oldest buffered trade, because
+        // `State` messages may arrive every second.
         let lacking =
             has.iter().filter_map(|(source, ids)| recent.first_offset_not_in(source, ids));
         let evicted = has.iter().filter(|_| state.first).filter_map(|(source, ids)| {
@@ -101,7 +102,8 @@ impl PeerProgress {
         due
     }
 
-    /// Returns whether the peer wants trades immediately: it has no usable feed, and this region is its first choice.
+    /// Returns whether the peer wants trades pushed immediately: it has no usable feed, and this region is the first
+    /// from which it wants them.
     pub fn has_no_feed(&self) -> bool {
         self.push_after.is_zero() && !self.sources.is_empty()
     }

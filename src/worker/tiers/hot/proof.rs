@@ -1,4 +1,5 @@
-//! Computes how far the event log is proven complete, and passes venue facts to the ledger and the feeds.
+//! Computes the time up to which the event log is known to have every trade. Also passes what the venues reveal about
+//! their trade ids to the coverage ledger and the feeds.
 
 use super::HotTier;
 use crate::ingest::feed::Fact;
@@ -12,24 +13,26 @@ use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
 impl HotTier {
-    /// Returns how far the event log holds every trade of a source.
+    /// Returns the id and time up to which the event log is known to have every trade of a source.
     pub fn proof(&self, source: &Source) -> SourceProof {
         let (received, now) = (self.ledger.received(source), self.config.session.reader_time());
         self.ledger.evidence(source).extend(SourceProof::default(), &received, None, now)
     }
 
-    /// Returns the age at which the event log's proof of one of a venue's pairs is overdue.
+    /// Returns how far the time up to which one of a venue's pairs is known to be complete may fall behind before the
+    /// pair counts as overdue.
     pub fn overdue_after(&self, venue: VenueId) -> Millis {
         let feed = self.config.feeds.get(&venue);
         quality::overdue_after(feed.map_or(0, |feed| feed.report.borrow().symbols.len()))
     }
 
-    /// Returns whether a source in the event log should have been proven beyond `proven_to` by now.
+    /// Returns whether `proven_to`, the time up to which a source is known to be complete, is too far in the past.
     pub fn is_overdue(&self, source: &Source, proven_to: WallTime) -> bool {
         self.config.session.reader_time().since(proven_to) > self.overdue_after(source.venue)
     }
 
-    /// Records a plausible venue fact, received by this or another region. Returns whether the fact was new.
+    /// Records what a venue told this or another region: a source's latest trade, skipped ids or a numbering restart.
+    /// Ignores a time that is too far in the future. Returns whether the information was new.
     pub(crate) fn record_fact(&self, source: &Source, fact: Fact) -> bool {
         let is_plausible = match fact {
             Fact::Latest(latest) => {

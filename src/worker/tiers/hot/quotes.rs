@@ -23,7 +23,7 @@ const PEER_QUOTE_TTL: Duration = Duration::from_secs(5);
 
 /// A book unchanged for longer than this is still current, but ranks behind active books.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
-/// With a larger clock error, all quotes are marked stale.
+/// If this host's clock is off by more than this, all quotes are marked stale.
 const CLOCK_ERROR_MAX: Duration = Duration::from_secs(10);
 /// A source's best bid and ask, with its origin and reliability.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct SourcedQuote {
     pub via: Via,
     /// Why the quote may be out of date.
     pub stale: Option<StaleReason>,
-    /// Whether the book is unchanged for over a minute, or not verified now.
+    /// Whether the order book has not changed for over a minute, or is currently not verified.
     pub is_idle: bool,
     /// Time within the last five minutes without a verified book in this region.
     pub unverified_for: Duration,
@@ -142,7 +142,7 @@ fn verified_quote(report: &FeedReport, source: &Source) -> Option<Quote> {
 
 pub struct HotChanges {
     trades: watch::Receiver<u64>,
-    /// `None` if the venue is not followed here.
+    /// The status updates of the venue's feed, or `None` if this worker has no feed from the venue.
     report: Option<watch::Receiver<Arc<FeedReport>>>,
 }
 

@@ -40,7 +40,8 @@ struct SourceIndex {
 }
 
 impl RecentTrades {
-    /// Creates an empty buffer that treats all ids in the event log's resume points as evicted.
+    /// Creates an empty buffer. The ids that the event log already has, according to `resume`, count as received but
+    /// evicted from memory.
     pub fn new(resume: BTreeMap<Source, ResumePoint>) -> Self {
         let stream = |(source, resume): (Source, ResumePoint)| {
             let mut ids = IdSet::span(0, resume.last.id);
@@ -94,8 +95,8 @@ impl RecentTrades {
         }
     }
 
-    /// Returns the ids in `ids` that are still expected. Ids before this region's first trade of the source are not,
-    /// because regions start at different trades.
+    /// Returns the ids in `ids` that have not been received and are still expected. Ids before this region's first
+    /// trade of the source are not expected, because regions start at different trades.
     pub fn missing(&self, source: &Source, ids: IdRange) -> Vec<IdRange> {
         let Some(stream) = self.streams.get(source) else { return Vec::new() };
         let first = stream.ids.first().unwrap_or(0).max(ids.first);

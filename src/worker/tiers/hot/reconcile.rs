@@ -29,7 +29,8 @@ pub use session::CompareProgress;
 
 /// Time between comparisons with the same region, whichever side started the last one.
 pub const EVERY: Duration = Duration::from_secs(4 * 60 * 60);
-/// Regions start their comparisons this fraction of the interval apart, so that they do not start together.
+/// Regions stagger their comparisons by the comparison interval divided by this number, so that they do not start
+/// together.
 const STAGGER_DIVISOR: u32 = 16;
 
 /// The state of the running or most recent comparison run.
@@ -43,7 +44,7 @@ pub struct Comparisons {
 /// One round of comparisons with other regions, made one region at a time.
 #[derive(Clone, Default)]
 pub struct ComparisonRun {
-    /// `None` before the first run.
+    /// When the run began, or `None` before the first run.
     pub began: Option<WallTime>,
     pub ended: Option<WallTime>,
     pub comparisons: Vec<Comparison>,
@@ -135,7 +136,8 @@ impl HotTier {
         begins
     }
 
-    /// Compares with each worker in turn. If one supplies trades, the earlier ones are compared again to pass them on.
+    /// Compares event logs with each worker in turn. If a worker supplies missing trades, the workers before it are
+    /// compared again, so that they get those trades too.
     async fn compare_with_all(&self, others: BTreeSet<(RegionName, u64)>) {
         let mut repeat_count = 0;
         for (at, (region, peer_id)) in others.iter().enumerate() {
@@ -153,7 +155,7 @@ impl HotTier {
         };
         if let Some(summary) = summary {
             tracing::info!("{summary}");
-            // The receiver is gone if results are not reported.
+            // Ignore a send error: the channel is closed if this worker does not report comparison results.
             let _ = self.config.compared.send(summary);
         }
     }
@@ -177,8 +179,8 @@ impl HotTier {
         progress.borrow().received
     }
 
-    /// Returns the id range to compare for each source that `region` may see. It starts after the deleted segments, and
-    /// ends at the last trade that has been here for at least `settled`.
+    /// Returns the id range to compare for each source that `region` may see. Each range starts after the event log's
+    /// deleted segments, and ends at the last trade that arrived here at least the duration `settled` ago.
     async fn spans_for(
         &self,
         region: &RegionName,

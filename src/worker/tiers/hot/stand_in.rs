@@ -33,7 +33,8 @@ pub struct StandIn {
 }
 
 impl StandIn {
-    /// Opens and closes standby connections as hot scope leases are gained and lost.
+    /// Opens venue connections on behalf of another region when this worker gains the lease of that region's hot scope,
+    /// and closes them when it loses the lease.
     pub async fn run(self, stop: CancellationToken) {
         let mut connections = stop.child_token();
         while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
@@ -84,7 +85,8 @@ impl StandIn {
 }
 
 impl HotTier {
-    /// Returns whether a source is followed here, for a scope or by a standby subscription.
+    /// Returns whether this worker subscribes to a source, either for one of its own scopes or on behalf of another
+    /// region.
     pub(super) fn follows(&self, source: &Source) -> bool {
         self.sources.contains(source) || lock(&self.stand_in).sources.contains(source)
     }

@@ -49,7 +49,7 @@ struct Site {
     complete_us: Arc<Mutex<u64>>,
 }
 
-/// Returns a region's hot tier configuration. `home` is the scope's residency, if any.
+/// Returns a region's hot tier configuration. `home` is the region that the scope's data must stay in, if any.
 pub(super) fn hot_config(
     clock: &Arc<TokioClock>,
     region: &str,
@@ -83,7 +83,8 @@ pub(super) fn hot_config(
     }
 }
 
-/// Creates a region, with an existing event log or none. `home` is the scope's residency, if any.
+/// Creates a test region, with an existing event log or none. `home` is the region that the scope's data must stay in,
+/// if any.
 fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>, log: Option<&EventLog>) -> Site {
     let feed = watch::Sender::new(Arc::new(FeedReport::default()));
     let (updates, mut updates_rx) = mpsc::channel::<RegionUpdate>(8);
@@ -286,9 +287,9 @@ async fn venues_rank_by_freshness_reliability_delay_and_priority() {
     }
     let all = [("kraken", false), ("okx", false), ("binance", false), ("coinbase", false)];
     assert_eq!(best(), all);
-    kraken.send_replace(report(1, 40, true)); // Unverified for 40 s of the last five minutes.
-    okx.send_replace(report(61, 0, true)); // Unchanged for a minute.
-    coinbase.send_replace(report(1, 0, false)); // Unverified now.
+    kraken.send_replace(report(1, 40, true)); // Kraken's order book was unverified for 40 s of the last five minutes.
+    okx.send_replace(report(61, 0, true)); // OKX's order book has not changed for over a minute.
+    coinbase.send_replace(report(1, 0, false)); // Coinbase's order book is currently unverified.
     let all = [("binance", false), ("kraken", false), ("okx", false), ("coinbase", true)];
     assert_eq!(best(), all, "an idle book ranks lower and is not stale");
 

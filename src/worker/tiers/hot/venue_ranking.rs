@@ -10,7 +10,8 @@ use crate::lock;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Unverified times are compared in steps of this size, so that similar ones tie.
+/// The times for which the venues' order books were unverified are compared in steps of this size, so that similar
+/// times tie.
 const UNVERIFIED_STEP: Duration = Duration::from_secs(15);
 /// Feed delays are compared in steps of this size, so that similar ones tie.
 const DELAY_STEP: Duration = Duration::from_millis(100);
@@ -49,7 +50,8 @@ impl HotTier {
         });
         let map = &self.config.symbol_map;
         for of_symbol in all.chunk_by(|(_, a), (_, b)| map.configured(a) == map.configured(b)) {
-            // Remember a winner only among several venues: a client may have requested one venue by name.
+            // Remember the first venue as preferred only if several venues were ranked. A client may have requested a
+            // single venue by name.
             if let [(_, first), _, ..] = of_symbol {
                 preferred.insert(map.configured(first).clone(), first.venue);
             }
@@ -57,8 +59,9 @@ impl HotTier {
         all.into_iter().map(|(quote, source)| (source, quote)).collect()
     }
 
-    /// Returns how far this host's clock is ahead of the cluster's time. If it differs from every one of several venues
-    /// by more than [`UNCERTAIN_US`], returns the smallest difference instead. One venue alone may be slow or wrong.
+    /// Returns how far this host's clock is ahead of the cluster's time. If the clock differs from the time of every
+    /// venue by more than [`UNCERTAIN_CLOCK_ERROR_US`], returns the smallest of those differences instead. That needs
+    /// at least two venues, because one venue alone may be slow or wrong.
     pub fn clock_error_us(&self) -> i64 {
         let feeds = self.config.feeds.values();
         let venues: Vec<i64> = feeds.filter_map(|feed| feed.report.borrow().delay_us).collect();

@@ -1,4 +1,5 @@
-//! Computes the proofs that a scope's holder writes into each record.
+//! Computes the completeness proofs that a scope's lease holder writes into each record. A source's proof is the id and
+//! time up to which the scope is missing none of its trades.
 
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::{IdSet, SourceIds};
@@ -17,7 +18,8 @@ pub struct Prover {
     ledger: Arc<Ledger>,
     session: Arc<SessionState>,
     sink: Sink,
-    /// The latest computed proofs, or those of the scope's last record at the start of an epoch.
+    /// How far each source is known to be complete. At the start of an epoch, this is taken from the scope's last
+    /// record.
     proofs: Arc<Proofs>,
     /// The newest trade and watermark of each source in the events read so far.
     observed: BTreeMap<Source, Observed>,
@@ -34,13 +36,14 @@ impl Prover {
         Self { ledger, session, sink, proofs: Arc::default(), observed: BTreeMap::new() }
     }
 
-    /// Resets the prover to the proofs in the scope's last record.
+    /// Resets how far each source is known to be complete to what the scope's last record states.
     pub fn begin(&mut self) {
         self.proofs = self.sink.view().proofs;
         self.observed.clear();
     }
 
-    /// Records events that the writer is about to apply, and removes trades with ids of an ended series.
+    /// Takes note of the events that the writer is about to apply. Removes the trades that were numbered as if the
+    /// venue had not restarted its trade ids.
     pub fn observe(&mut self, events: &mut Vec<LoggedEvent>) {
         self.ledger.remove_misnumbered(events);
         for LoggedEvent { event, .. } in events {
@@ -58,7 +61,8 @@ impl Prover {
         }
     }
 
-    /// Extends each source's proof over the ids that the scope will hold with its next record.
+    /// Computes and returns how far each source is known to be complete. `held` gives the ids that the scope will have
+    /// once its next record is written.
     pub fn prove(
         &mut self,
         sources: &BTreeSet<Source>,
@@ -68,7 +72,8 @@ impl Prover {
         let prove = |source: &Source| {
             let (evidence, held) = (self.ledger.evidence(source), held(source));
             let before = self.proofs.get(source).unwrap_or_default();
-            // A proof claims nothing before the scope starts recording a source, so a new source's age counts from now.
+            // Start a new source's `proven_to` at the current time, so that its age counts from now. This is safe,
+            // because a proof says nothing about the time before the scope started recording the source.
             let is_new = before == SourceProof::default() && evidence.live(&held).is_empty();
             let before = if is_new { SourceProof { proven_to: now, ..before } } else { before };
             let observed = self.observed.get(source).copied().unwrap_or_default();
@@ -101,7 +106,8 @@ impl Prover {
         }
     }
 
-    /// Adds the expired ids to the ids that this region's replica stores.
+    /// Returns `stored`, the ids in this region's replica, together with the ids that the scope's retention has
+    /// removed.
     pub fn with_expired(&self, mut stored: SourceIds, sources: &BTreeSet<Source>) -> SourceIds {
         let before = self.sink.view().proofs.expired_before();
         for source in sources.iter().filter(|_| before.0 > 0) {

@@ -7,7 +7,7 @@ fn ids(ranges: &[(u64, u64)]) -> IdSet {
     ranges.iter().map(|(first, last)| IdRange { first: *first, last: *last }).collect()
 }
 
-/// Returns evidence in which trade `id` happened at `id` milliseconds.
+/// Returns an `IdEvidence` in which the time of each trade, in milliseconds, equals its id.
 fn evidence(latest: Option<(u64, u64)>) -> IdEvidence {
     let latest =
         latest.map(|(id, ms)| Latest { last_id: Some(id), to_us: ms * 1000, is_halted: false });
@@ -78,7 +78,7 @@ fn minutes_awaiting_a_rebuild_are_not_proven() {
     assert_eq!(timeline.unproven_reason(minutes(10, 80), true), None);
     let timeline = timeline.with_stale(Some(&ids(&[(20, 100)])));
     assert_eq!(timeline.unproven_reason(minutes(10, 80), true), Some(UnprovenReason::Repairing));
-    // The time before the stale minutes and the live range are unaffected.
+    // The minutes that await a rebuild affect neither the time before them nor the period of live recording.
     assert_eq!(
         [minutes(10, 20), minutes(90, 91)].map(|it| timeline.unproven_reason(it, true)),
         [None; 2]

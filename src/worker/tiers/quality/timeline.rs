@@ -1,4 +1,5 @@
-//! The unproven time ranges of one source in one replica, each with the reason (an [`UnprovenReason`]).
+//! The time ranges in which one replica may be missing trades of one source. Such a range is called unproven, and has
+//! an [`UnprovenReason`].
 
 use super::IdEvidence;
 use crate::ingest::ids::IdSet;
@@ -9,9 +10,11 @@ use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
 const MINUTE_US: u64 = 60_000_000;
-/// Base age at which a proof is overdue. A healthy venue with few pairs never reaches it.
+/// A source is overdue if the time up to which it is known to be complete is older than this, plus an allowance per
+/// pair. A healthy venue with few pairs never reaches this age.
 const OVERDUE_AFTER: Millis = Millis::secs(30);
-/// Extra proof age allowed per pair, because quiet pairs share the venue's limit of about four requests a second.
+/// How much each followed pair adds to the age at which a source is overdue. Confirming that a quiet pair had no trades
+/// takes a request, and all pairs share the venue's limit of about four requests a second.
 const OVERDUE_PER_PAIR_MS: u64 = 400;
 /// Maximum gap between imported files without ids, or before the first live trade, that still counts as continuous.
 const IMPORT_GAP_MAX_US: u64 = 15 * MINUTE_US;
@@ -26,11 +29,12 @@ pub struct Hole {
 
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    /// `None` if the scope's writer does not follow the source.
+    /// How far the source is known to be complete, or `None` if the scope's writer does not follow the source.
     pub proof: Option<SourceProof>,
     /// The time from which live trades were recorded.
     live_from_us: u64,
-    /// The unproven ranges of the live period. The first entry starts where the proof ends.
+    /// The time ranges since live recording began in which trades may be missing, each with the reason. The first entry
+    /// is the open-ended range after the time up to which the data is known to be complete.
     unproven: Vec<(Range<u64>, UnprovenReason)>,
     /// The time ranges of imported files without trade ids, before the live period.
     imported: Vec<Range<u64>>,
@@ -40,7 +44,8 @@ pub struct Timeline {
     expired_before_us: u64,
 }
 
-/// Returns the age at which a pair's proof in the event log is overdue, for a venue with `pairs` followed pairs.
+/// Returns how far the time up to which a pair is known to be complete may fall behind before the pair counts as
+/// overdue. `pairs` is the number of pairs followed at its venue.
 pub fn overdue_after(pairs: usize) -> Millis {
     Millis(OVERDUE_AFTER.0 + OVERDUE_PER_PAIR_MS * pairs as u64)
 }
@@ -51,8 +56,9 @@ impl Timeline {
         Self { unproven: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
     }
 
-    /// Returns a timeline in which only the time after the proof is unproven. Before `linked_to_us`, trade ids alone
-    /// decide, so that one old hole does not make all later data unproven.
+    /// Returns a timeline in which trades may be missing only after both the time in `proof` and `linked_to_us`. Before
+    /// `linked_to_us`, every missing trade shows as a gap in the stored ids, which [`Self::with_holes`] adds. One old
+    /// gap therefore does not put all later data in doubt.
     pub fn new(
         proof: Option<SourceProof>,
         live_from_us: u64,
@@ -69,7 +75,8 @@ impl Timeline {
         Self { proof, live_from_us, unproven, imported, stale, expired_before_us }
     }
 
-    /// Adds the retention cutoff. Ranges that cross it are unproven, unless another tier `continues` the data.
+    /// Adds the retention cutoff `before`. A time range that crosses the cutoff counts as missing trades, unless
+    /// `continues` says that another tier has the earlier data.
     #[must_use]
     pub fn with_expired(mut self, before: WallTime, continues: bool) -> Self {
         self.expired_before_us = before.0.saturating_mul(1000);
@@ -87,7 +94,8 @@ impl Timeline {
         Self { stale: minutes.cloned().unwrap_or_default(), ..self }
     }
 
-    /// Adds the holes, except ids that the venue skipped. `replaced` holds imported ids, which may cover lost trades.
+    /// Adds the gaps in the stored trade ids, except ids that the venue skipped. `replaced` holds imported ids; a lost
+    /// trade that was imported no longer counts as lost.
     #[must_use]
     pub fn with_holes(
         mut self,
@@ -108,7 +116,8 @@ impl Timeline {
         self
     }
 
-    /// Marks minutes as unproven because their candles are damaged or quarantined, and therefore not served.
+    /// Marks minutes as missing data because their candles are not served: the candles are damaged, or were written
+    /// while the writer's clock was too far off.
     #[must_use]
     pub fn with_withheld(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
         let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + MINUTE_US);
@@ -136,19 +145,22 @@ impl Timeline {
         self.live_from_us
     }
 
-    /// Returns the time up to which the live period is proven, if there is one.
+    /// Returns the time up to which the live recording is known to have every trade, or `None` if the source was never
+    /// recorded live.
     pub fn proven_to(&self) -> Option<WallTime> {
         let first_unproven = self.unproven.first().map(|(times, _)| WallTime(times.start / 1000));
         self.proof.map(|it| it.proven_to).or(first_unproven)
     }
 
-    /// Returns the worst [`UnprovenReason`] in a range of the live period. An empty range checks the boundary at its start.
+    /// Returns the most severe reason why live trades may be missing in `times`, if there is any. For an empty range,
+    /// the instant at its start is checked.
     pub fn live_unproven_reason(&self, times: &Range<u64>) -> Option<UnprovenReason> {
         self.overlapping(times).map(|(_, reason)| *reason).max()
     }
 
-    /// Returns the worst [`UnprovenReason`] in a time range. Before the live period only complete candles prove anything; set
-    /// `is_linked` if such a candle covers or adjoins the range.
+    /// Returns the most severe reason why trades may be missing in `times`, or `None` if none is missing. Before live
+    /// recording began, only a candle whose `complete` flag is set shows that no trade is missing. Set `is_linked` if
+    /// such a candle covers or adjoins the range.
     pub fn unproven_reason(&self, times: Range<u64>, is_linked: bool) -> Option<UnprovenReason> {
         let is_imported =
             self.imported.iter().any(|it| it.start <= times.start && times.end <= it.end);
@@ -164,8 +176,9 @@ impl Timeline {
         self.live_unproven_reason(&times).max(history.filter(|_| times.start < self.live_from_us))
     }
 
-    /// Returns why a candle is unproven. `is_linked` is the candle's stored `complete` flag, or true if
-    /// [`Self::explains`] covers the candle.
+    /// Returns why the candle that spans `times` may be missing trades, or `None` if it has them all. Pass as
+    /// `is_linked` the candle's stored `complete` flag, or true if [`Self::has_known_unproven_reason`] is true for the
+    /// candle.
     pub fn candle_unproven_reason(
         &self,
         times: Range<u64>,
@@ -180,14 +193,15 @@ impl Timeline {
         self.unproven_reason(times, is_linked).max(own)
     }
 
-    /// Returns whether the minute at `open_us` is in the live period and overlaps a range that is known to be unproven.
+    /// Returns whether the minute at `open_us` was recorded live, and overlaps a range for which this timeline has a
+    /// reason why trades may be missing.
     pub fn explains(&self, open_us: u64) -> bool {
         open_us >= self.live_from_us
             && self.live_unproven_reason(&(open_us..open_us + MINUTE_US)).is_some()
     }
 
-    /// Returns the latest minute boundary up to `at_us` that is not inside or at the end of a temporarily unknown
-    /// range.
+    /// Moves `at_us` back to a minute boundary before any range whose data is temporarily unavailable, if `at_us` is
+    /// inside or at the end of such a range. Otherwise returns `at_us` unchanged.
     pub fn known_to(&self, mut at_us: u64) -> u64 {
         let is_temporary =
             |reason: UnprovenReason| reason.voids_values() && reason != UnprovenReason::Lost;
@@ -201,7 +215,8 @@ impl Timeline {
         }
     }
 
-    /// Returns the open times of the withheld minutes within a span.
+    /// Returns the open times of the minutes in `times` whose candles are not served, because they are damaged or were
+    /// written with an untrusted clock.
     pub fn withheld(&self, times: &Range<u64>) -> impl Iterator<Item = u64> {
         self.overlapping(times).filter(|it| it.1 == UnprovenReason::Withheld).map(|it| it.0.start)
     }

@@ -19,7 +19,7 @@ const HOLES_MAX: usize = 65_535;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CandleBatch {
     pub header: BatchHeader,
-    /// The encoded proofs, as in [`BatchRecord`].
+    /// How far each source is known to be complete, encoded as in [`BatchRecord`].
     pub proofs: Vec<u8>,
     pub rows: Vec<Candle>,
 }
@@ -75,7 +75,7 @@ pub fn decode_row(bytes: &[u8]) -> Result<Candle, RecordError> {
 fn write_row(out: &mut Vec<u8>, row: &Candle) {
     let symbol = row.source.symbol.as_str().as_bytes();
     out.push(row.source.venue.code());
-    out.push(u8::try_from(symbol.len()).unwrap_or(0)); // At most `Symbol::LEN_MAX`.
+    out.push(u8::try_from(symbol.len()).unwrap_or(0)); // A symbol is at most `Symbol::LEN_MAX` bytes long, so its length fits in one byte.
     out.extend(symbol);
     out.extend(row.interval_us.to_le_bytes());
     out.extend(row.open_us.to_le_bytes());

@@ -85,7 +85,7 @@ impl Default for CandleSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApplyOutcome {
     Added,
-    /// Added to a closed candle, which will be emitted again with the next revision.
+    /// The trade was added to a closed candle, which will be emitted again with the next revision.
     Revises,
     Duplicate,
     /// The trade's candle is no longer in memory. Nothing changed; the caller must revise the stored candle.
@@ -122,14 +122,15 @@ pub struct Aggregator {
 
 #[derive(Debug, Default)]
 struct Series {
-    /// Every id counted in any candle, including the seeded ones.
+    /// Every trade id that is counted in any candle, including the candles loaded from the store.
     seen: IdSet,
     not_issued: IdSet,
     proven_to: WallTime,
-    /// The open time of the newest candle at the last drain. Only that candle's `complete` depends on the proof instead
-    /// of the next id.
+    /// The open time of the newest candle at the last call to `drain`. No later trade follows that candle, so only its
+    /// `complete` flag depends on `proven_to` instead of on the next trade id.
     newest_us: Option<u64>,
-    /// Candles from this time on must be rechecked, because a change to a neighbour may have completed them.
+    /// The `complete` flag of the candles from this time on must be recomputed, because a neighbouring candle has
+    /// changed.
     recheck_from_us: Option<u64>,
     watermark_us: u64,
     /// Candles that open before this time are only in the store.
@@ -187,7 +188,7 @@ impl Aggregator {
             if series.seen.is_empty() {
                 series.floor_us =
                     candles.iter().map(|(candle, _)| candle.open_us).min().unwrap_or(0);
-            } // Otherwise an evicted candle is being reloaded, and `floor_us` must not change.
+            } // If the series already has trades, an evicted candle is being reloaded, and `floor_us` must not change.
             for (candle, ids) in candles {
                 series.seen.insert_all(&ids);
                 let published = candle.state != CandleState::Open;
@@ -254,7 +255,8 @@ impl Aggregator {
         }
     }
 
-    /// Sets the skipped ids and the proven time, which decide with the counted ids whether candles are complete.
+    /// Sets the ids that the venue skipped, and the time up to which no trade is missing. Together with the counted
+    /// ids, these determine whether each candle is complete.
     pub fn set_proof(&mut self, source: &Source, not_issued: IdSet, proven_to: WallTime) {
         let Some(series) = self.series.get_mut(source) else { return };
         if series.not_issued != not_issued {
@@ -362,7 +364,8 @@ impl Series {
         self.recheck_from_us = Some(self.recheck_from_us.map_or(open_us, |from| from.min(open_us)));
     }
 
-    /// Marks as dirty the candles that have become complete, and the previously newest one if it no longer is.
+    /// Marks candles to be emitted again if they have become complete. Also marks the candle that used to be the
+    /// newest, if it is no longer complete.
     fn recheck_completeness(&mut self) {
         let newest_us = self.buckets.last_key_value().map(|(open_us, _)| *open_us);
         let newest_us = std::mem::replace(&mut self.newest_us, newest_us);
@@ -411,7 +414,7 @@ impl Candle {
         (self.source.clone(), self.open_us)
     }
 
-    /// Applies [`quality::is_complete`] to this candle.
+    /// Returns whether this candle has every trade of its interval, as [`quality::is_complete`] defines it.
     pub fn is_proven(&self, held: &IdSet, not_issued: &IdSet, proven_to: WallTime) -> bool {
         quality::is_complete(self.id_span(), self.end_us(), held, not_issued, proven_to)
     }

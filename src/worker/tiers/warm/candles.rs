@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex};
 pub struct CandleStoreHandle {
     shared: SharedStore<CandleTable>,
     isolated: Arc<IsolatedRows>,
-    /// The most recently read extents.
+    /// The time range and id gaps of each source's candles, as most recently read from the store.
     extents: Arc<Mutex<Arc<Extents>>>,
 }
 
@@ -51,7 +51,7 @@ impl CandleStoreHandle {
         self.shared.store()
     }
 
-    /// Returns the candles written during isolation, which only this region's readers see.
+    /// Returns the candles that were written while the cluster was unreachable. Only this region's readers see them.
     pub fn isolated(&self) -> &IsolatedRows {
         &self.isolated
     }
@@ -64,7 +64,8 @@ impl CandleStoreHandle {
         &self.shared.observer().damage
     }
 
-    /// Returns the extents at the store's position. They are read once per record. Blocks.
+    /// Returns the time range and id gaps of each source's candles at the store's current position. The result is
+    /// cached until the next record is applied. Blocks.
     pub fn extents(&self, ledger: &Ledger) -> Result<Arc<Extents>, StoreError> {
         self.query_blocking(|store| self.extents_of(store, ledger))
     }
@@ -84,13 +85,14 @@ impl CandleStoreHandle {
         Ok(read)
     }
 
-    /// Returns the extents at a position, if they are in memory.
+    /// Returns the time range and id gaps of each source's candles, if they are cached for this position.
     pub fn extents_at(&self, position: Position) -> Option<Arc<Extents>> {
         Some(Arc::clone(&lock(&self.extents))).filter(|it| it.position == position)
     }
 
-    /// Filters stored rows for a reader. Returns the rows to serve and the open times of the withheld ones. A row stays
-    /// `complete` only if its ids continue its neighbours', because rows can be deleted externally.
+    /// Filters stored rows for a reader. Returns the rows to serve, and the open times of the rows that are withheld
+    /// because they are damaged or were written with an untrusted clock. A row keeps its `complete` flag only if there
+    /// is no id gap between it and its neighbours, because rows can be deleted from outside this program.
     pub fn for_reader(
         &self,
         mut rows: Vec<Candle>,
@@ -179,7 +181,8 @@ impl StoredIds for CandleStoreHandle {
         self.query(|store| store.ids()).await
     }
 
-    /// Returns the ids of the conflict's closed candle, whose high and low can only be recomputed from all its trades.
+    /// Returns all trade ids of the closed candle that contains the conflicting trade. The candle's high and low can
+    /// only be recomputed from all of its trades.
     async fn needed_to_correct(&self, conflict: &Conflict) -> Result<Option<IdSet>, StoreError> {
         let conflict = conflict.clone();
         let found = self.query(move |store| store.candle_of_conflict(&conflict)).await?;

@@ -1,4 +1,5 @@
-//! The time range and holes of each source's candles at one position, from which readers build their timelines.
+//! The time range and id gaps of each source's candles at one position of the log. Readers use them to determine where
+//! trades may be missing.
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
@@ -12,7 +13,8 @@ use crate::tiers::warm::store::CandleStore;
 use cryptorun_core::types::position::Position;
 use std::collections::BTreeMap;
 
-/// Maximum quarantined rows listed. Proofs do not advance during a quarantine, so further rows are unproven anyway.
+/// The maximum number of quarantined rows (written with an untrusted clock) that are listed. Further rows need no
+/// listing: the time up to which data counts as complete does not advance during a quarantine.
 const QUARANTINED_MAX: usize = 20_000;
 
 #[derive(Debug, Default)]

@@ -44,10 +44,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Bytes per read from the event log.
 const READ_BYTES: usize = 256 << 10;
-/// Maximum time range that one record expires, which bounds the work of applying the record.
+/// The maximum time range of candles that one record removes as expired. This bounds the work of applying the record.
 const EXPIRY_STEP_MS: u64 = 15 * 60_000;
 
-/// [`Aggregator::apply`] or [`Aggregator::restore`].
+/// A function that adds a trade to the aggregator: either [`Aggregator::apply`] or [`Aggregator::restore`].
 type AddTrade = fn(&mut Aggregator, &Trade) -> Result<ApplyOutcome, ApplyError>;
 
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +75,7 @@ pub struct Feeder {
     stored: CandleStoreHandle,
     /// The venues' trade history, used to resolve minutes in which forks conflict.
     history: Arc<dyn TradeHistory>,
-    /// `Some` while this worker writes the scope.
+    /// The aggregator that builds the candles. It is `Some` only while this worker writes the scope.
     candles: Option<Aggregator>,
     /// Changed candles that are too old for the aggregator, waiting to be written.
     old_revisions: BTreeMap<(Source, u64), Candle>,
@@ -182,9 +182,11 @@ impl Feeder {
         Ok(totals)
     }
 
-    /// Extends the proofs over the candles that [`Feeder::drain_candles`] returns next, and returns them.
+    /// Computes and returns how far each source is known to be complete, counting the candles that
+    /// [`Feeder::drain_candles`] returns next.
     pub async fn prove(&mut self) -> Result<Arc<Proofs>, FeederError> {
-        // Candles written under a quarantined clock are withheld from readers, so the proofs must not advance.
+        // Candles written while this host's clock is too far off (quarantined) are withheld from readers, so the time
+        // up to which the data counts as complete must not advance.
         if (self.clock)() == ClockState::Quarantined {
             return Ok(self.prover.proofs());
         }

@@ -24,7 +24,7 @@ const SILENT_MAX: Duration = Duration::from_secs(90);
 const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often the list of symbols is reread from the store.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum uncovered symbols named in a report. The rest are only counted.
+/// The maximum number of symbols that a status report names as not received by this worker. The rest are only counted.
 const LISTED_SYMBOLS_MAX: usize = 8;
 
 /// Tracks which of one scope's symbols this worker receives.
@@ -77,7 +77,8 @@ impl FollowedSymbols {
         drop(spawn.spawn("coverage", task));
     }
 
-    /// Returns the check results for a report: one entry per uncovered symbol.
+    /// Returns the check results for the scope's status report: one entry for each symbol that this worker does not
+    /// receive.
     pub fn checks(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> BTreeMap<String, Verdict> {
         let missing = self.missing(feeds, now);
         let more = missing.len().saturating_sub(LISTED_SYMBOLS_MAX);
@@ -86,7 +87,8 @@ impl FollowedSymbols {
             _ => source.to_string(),
         });
         let counted = (more > 0).then(|| format!("{more} more"));
-        // Inconclusive, not failed: if the holder is lost, a region with most symbols is better than none.
+        // Report the check as inconclusive instead of failed. If the lease holder is lost, promoting a region that has
+        // most symbols is better than promoting none.
         let check = |name| (format!("{COVERS_PREFIX}{name}"), Verdict::Inconclusive);
         named.chain(counted).map(check).collect()
     }

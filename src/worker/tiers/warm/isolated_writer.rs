@@ -27,7 +27,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long to wait for the cluster before isolating, because a process that was paused also looks cut off.
+/// How long to wait for a response from the cluster before writing candles without a lease. A process that was merely
+/// paused also seems cut off at first.
 const CLUSTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between writes to the fork. Candles lost in a crash are rebuilt from the event log.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
@@ -35,7 +36,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// Candles by source and open time.
 type Minutes = BTreeMap<(Source, u64), Candle>;
 
-/// The candles written during isolation, which this region's readers see on top of the stored ones.
+/// The candles written while the cluster is unreachable. This region's readers see them on top of the stored candles.
 #[derive(Default)]
 pub struct IsolatedRows(Mutex<Option<Published>>);
 
@@ -47,7 +48,8 @@ struct Published {
 }
 
 impl IsolatedRows {
-    /// Returns the proofs and the watermark of the isolated candles, or `None` if the scope is not isolated.
+    /// Returns how far the candles written without the cluster are known to be complete, and their watermark. Returns
+    /// `None` if the scope is not being written in isolation.
     pub fn freshness(&self) -> Option<(Arc<Proofs>, WallTime)> {
         lock(&self.0).as_ref().map(|served| (Arc::clone(&served.proofs), served.watermark))
     }
@@ -78,7 +80,7 @@ impl IsolatedRows {
     }
 }
 
-/// Writes in isolation until the cluster responds or the worker stops.
+/// Writes candles into a local fork, without a lease, until the cluster responds or the worker stops.
 pub async fn run(context: &ScopeContext, feeder: &mut Feeder, stop: &CancellationToken) {
     let scope = context.sink.scope();
     let (served, opened_at) = (feeder.stored().clone(), context.platform.clock.wall());
@@ -87,7 +89,8 @@ pub async fn run(context: &ScopeContext, feeder: &mut Feeder, stop: &Cancellatio
     let responded = timeout(CLUSTER_RESPONSE_TIMEOUT, context.session.heard());
     match stop.run_until_cancelled(responded).await {
         None => return,
-        // If an earlier process left a fork open, continue: the fork needs the served candles and a final record.
+        // The cluster responded, so isolation is not needed. The exception is a fork that an earlier process left open:
+        // that fork still needs the candles that readers were served, and a final record.
         Some(Ok(())) if !context.sink.is_isolated().await => return,
         Some(_) => {}
     }

@@ -44,7 +44,8 @@ pub fn rows(records: &[(RegionName, Bytes)]) -> Vec<Candle> {
 /// A candle's source and open time.
 type CandleKey = (Source, u64);
 
-/// The input of a merge: the reviewed forks' rows, and candles from the venue's history for conflicting minutes.
+/// The input of a fork merge: the candles of the forks that a user reviewed, and candles built from the venue's history
+/// for the minutes in which they conflict.
 #[derive(Clone, Debug, Default)]
 pub struct CandleMergeInput {
     rows: Vec<Candle>,
@@ -104,7 +105,8 @@ pub struct MinuteMerge {
     pub outcome: UnionResult,
 }
 
-/// Computes the merge result of each minute, against the candle that `now` returns or else the stored one.
+/// Computes the result of merging each minute's fork rows into that minute's current candle. The current candle is the
+/// one that the function `now` returns, or else the stored one.
 pub async fn compare(
     stored: &CandleStoreHandle,
     prepared: &CandleMergeInput,

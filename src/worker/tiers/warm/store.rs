@@ -69,7 +69,8 @@ const PUT: &str = put_into!("candle");
 const PUT_STAGED: &str = put_into!("staged");
 const DELETE: &str = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
 
-/// Pages by the whole primary key: one seek, then a sequential scan.
+/// The query for one page of candles. It filters on the whole primary key, so SQLite needs one seek and then a
+/// sequential scan.
 const PAGE: &str =
     select!("WHERE (venue, symbol, open_us) > (?1, ?2, ?3) ORDER BY venue, symbol, open_us");
 
@@ -159,7 +160,8 @@ impl SqliteStore<CandleTable> {
         Ok(None)
     }
 
-    /// Returns up to `limit` candles that were written under a quarantined clock.
+    /// Returns up to `limit` quarantined candles, which were written while the writer's clock was too far off to be
+    /// trusted.
     pub fn quarantined(&self, limit: usize) -> Result<Vec<Candle>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         Ok(self.intact_candles(self.read(select!("WHERE quarantined = 1 LIMIT ?1"), [limit])?))
@@ -313,8 +315,8 @@ impl TierTables for CandleTable {
         recovery::reindex(tx, damaged)
     }
 
-    /// Salvages the intact rows at position `base`. Records replace whole candles, so replaying them over newer rows is
-    /// safe.
+    /// Recovers the intact rows of a damaged database, as the store's content at position `base`. Some rows may be
+    /// newer than `base`. Replaying records over them is safe, because records replace whole candles.
     fn salvage(
         db: &Connection,
         base: Position,
@@ -379,7 +381,8 @@ impl TierTables for CandleTable {
         Ok(())
     }
 
-    /// A cursor is the last row's key, such as `1 BTC/USD 1735689600000000`.
+    /// Returns a page of rows after the cursor `after`. A cursor is the last row's key, such as `1 BTC/USD
+    /// 1735689600000000`.
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<RowPage> {
         let mut key = after.unwrap_or_default().splitn(3, ' ');
         let venue: i64 = key.next().and_then(|venue| venue.parse().ok()).unwrap_or(-1);
@@ -392,7 +395,8 @@ impl TierTables for CandleTable {
             if size >= bytes_max {
                 return Ok(RowPage { rows, next: last });
             }
-            // Skip a damaged row, which the receiver would give a valid checksum. Its validator fetches the row later.
+            // Skip a damaged row, because the receiving region would store it with a valid checksum. That region's
+            // validator fetches the row later.
             if verify_row(row)?.is_ok() {
                 let bytes: Vec<u8> = row.get(3)?;
                 size += bytes.len();

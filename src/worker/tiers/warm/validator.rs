@@ -29,9 +29,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
-/// Length of a validation bucket. Reading one holds the store's lock for about 15 ms with 300 symbols.
+/// The length of the time buckets in which candles are validated. Reading one bucket holds the store's lock for about
+/// 15 ms with 300 symbols.
 const BUCKET_US: u64 = 3_600_000_000;
-/// Maximum buckets with unresolved findings that one validation checks again.
+/// The maximum number of time buckets with unrepaired problems that one validation checks again.
 const RECHECKED_MAX: usize = 4;
 
 pub struct CandleValidator {
@@ -41,7 +42,7 @@ pub struct CandleValidator {
     hot: Arc<HotTier>,
     followed: Arc<FollowedSymbols>,
     results: Arc<CheckResults>,
-    /// The buckets with unrepaired findings, by start time.
+    /// The results of the time buckets that still have unrepaired problems, by start time.
     unresolved: Mutex<BTreeMap<u64, BucketResult>>,
     /// Counts validations, so that each one samples different candles.
     validation_count: AtomicUsize,

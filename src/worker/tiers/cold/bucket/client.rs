@@ -45,7 +45,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Name of the object that identifies the only worker allowed to write to a folder.
 const OWNER: &str = "owner";
-/// Name of the object that holds the owner's region. Separate because older releases compare `owner` byte for byte.
+/// Name of the object that holds the region of the folder's owner. The region is not in the `owner` object, because
+/// older releases compare that object byte for byte.
 const OWNER_REGION: &str = "owner-region";
 
 pub struct Bucket {
@@ -56,7 +57,7 @@ pub struct Bucket {
     owner: String,
     owner_region: String,
     is_claimed: AtomicBool,
-    /// `None` only during drop.
+    /// The runtime that runs the S3 requests. It is `None` only while the bucket is being dropped.
     runtime: Option<Runtime>,
     stop: CancellationToken,
 }
@@ -99,8 +100,8 @@ impl Bucket {
         if self.is_claimed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // Create the marker up to twice: a correct store rejects the second attempt. The bytes are the same, so an
-        // overwrite is harmless.
+        // Try twice to create the object that names the owner: a store that honors conditional writes rejects the
+        // second attempt. The bytes are the same, so an overwrite is harmless.
         for _ in 0..2 {
             if self.put(self.owner.clone().into(), OWNER, PutMode::Create, time_limit)? {
                 continue;
@@ -372,7 +373,7 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
         builder = builder.with_sse_kms_encryption(key);
     }
     builder = match endpoint {
-        // This key takes precedence over any endpoint that `from_env` has read.
+        // This configuration setting takes precedence over any endpoint that `from_env` has read from the environment.
         Some(Endpoint { url, has_bucket }) => builder
             .with_config(AmazonS3ConfigKey::S3Endpoint, url)
             .with_virtual_hosted_style_request(has_bucket),

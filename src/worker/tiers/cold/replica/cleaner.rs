@@ -20,7 +20,8 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Newer files are not deleted, because a pending version may reference them. A shorter retention overrides this.
+/// Files younger than this are not deleted, because a version that is still being written may reference them. If the
+/// table's retention is shorter, the retention applies instead.
 const MIN_FILE_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Crashes leave a few unreferenced files. If they exceed both this number and half of the needed files, none is
 /// deleted.
@@ -30,7 +31,7 @@ const POSITION_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 impl TableReplica {
     pub(in crate::tiers::cold) async fn clean(&self) -> Result<(), ReplicaError> {
         let Some(seq) = self.last_seq_in_all_members().await? else { return Ok(()) };
-        // Keep the files of forks, which are needed to merge them.
+        // Keep the files of versions that were rolled back into forks, because merging the forks needs those files.
         let forked = self.forked_versions().await.into_iter().flat_map(|entry| entry.version.files);
         let forked: BTreeSet<String> = forked.map(|file| file.path()).collect();
         for table in self.copier.versions.run_query(|store| store.tables()).await? {
@@ -122,8 +123,9 @@ impl TableReplica {
         Some(directive.peers.into_iter().map(|peer| peer.region).collect())
     }
 
-    /// Records the `live` regions as members, and returns the other regions that were members within [`RECORD_RETENTION`].
-    /// A region that is absent for longer gets a snapshot of the tables, as does a new worker in this region.
+    /// Records the `live` regions as members, and returns the other regions that were members within
+    /// [`RECORD_RETENTION`]. A region that is absent for longer catches up from a snapshot of the tables, like a newly
+    /// started worker.
     async fn known_members(
         &self,
         mut live: Vec<RegionName>,

@@ -46,7 +46,7 @@ impl TableReplica {
             tokio::time::sleep(interval).await;
             let is_damaged = parts.iter().any(|part| self.sink.findings().damage(*part).is_some());
             if !is_local && !is_damaged {
-                continue; // For a bucket, the periodic scan already scrubs the log.
+                continue; // Skip tables in a bucket, because the periodic file scan already verifies their Delta logs.
             }
             match self.scrub_logs(if is_damaged { LogDepth::All } else { LogDepth::Newest }).await {
                 Ok(()) if is_damaged => {
@@ -152,7 +152,8 @@ impl TableReplica {
             (self.sink.findings().clone(), lock(&self.skipped).get(table).copied().unwrap_or(0));
         let restore = move |folder: &Folder| {
             for entry in folder.filter_out(entries, |entry| folder.is_published(entry))? {
-                // Entries that a lagging region skipped to publish the newest versions first are not damage.
+                // A missing entry is not damage if this region was behind and skipped the entry to publish the newest
+                // versions first.
                 let is_damage = entry.version.number >= skipped;
                 if is_damage {
                     let cause = format!("{} is damaged or missing", folder.entry_address(&entry));
@@ -192,8 +193,8 @@ impl TableReplica {
         Ok(())
     }
 
-    /// Moves log files that belong to no version to `.stage`. Returns the number of published versions, or `None` if
-    /// the log validly continues beyond them.
+    /// Moves the files in the Delta log that belong to no version to `.stage`. Returns the number of published
+    /// versions, or `None` if the log has valid entries beyond those versions.
     async fn remove_strays(
         &self,
         table: &str,
@@ -241,7 +242,8 @@ impl TableReplica {
     }
 }
 
-/// Returns whether log entry `number` chains to its predecessor, either in the folder or in the store (`known`).
+/// Returns whether log entry `number` records the hash of the entry before it. That earlier entry is taken from the
+/// folder or from the store (`known`).
 fn continues_log(
     folder: &Folder,
     table: &str,

@@ -32,7 +32,8 @@ impl TableReplica {
     pub(super) async fn publish(&self) -> Result<bool, ReplicaError> {
         let mut has_read_folder = self.publish_lock.lock().await;
         let (upto, mut has_gaps) = (last_replicated_seq(&self.sink, &self.session), false);
-        // A fork can remove all of a table's versions from the store while they are still published.
+        // Also include the tables that only the last scan knows: a rollback into a fork can remove all of a table's
+        // versions from the store while they are still published.
         let mut tables: BTreeSet<String> = lock(&self.inventories).keys().cloned().collect();
         tables.extend(self.copier.versions.run_query(|store| store.tables()).await?);
         if !*has_read_folder {

@@ -176,8 +176,8 @@ impl Site {
     }
 
     /// Asserts that every longer candle equals the aggregate of its minutes, and returns the number of longer candles.
-    /// `closed` is the minute up to which candles had closed at the last version, and the highest value that it has
-    /// reached.
+    /// `closed.0` is the minute up to which candles had closed at the last version, and `closed.1` is the highest value
+    /// that this minute has ever had.
     async fn compare(&self, closed: (u64, u64)) -> usize {
         let (all, mut longer) = (self.rows(CANDLES).await, self.rows(INTERVALS).await);
         let mut found = 0;
@@ -214,7 +214,8 @@ impl Site {
                     assert_eq!(numbers, sums, "{name}");
                     assert_eq!(trades, parts.iter().map(|it| it.1).sum::<i64>(), "{name}");
                     let whole = parts.iter().all(|part| part.2) && begin >= *first;
-                    // For a rarely traded pair, the table cannot prove that its first minute had no predecessors.
+                    // For a rarely traded pair, the table cannot show that no trades came before its first stored
+                    // minute, so the longer candle may be marked incomplete.
                     assert!(complete == whole || !complete && symbol != SYMBOLS[0], "{name}");
                     found += 1;
                 }
@@ -285,8 +286,8 @@ async fn rollup_waits_for_lost_file_then_marks_candles_incomplete() {
     }
 }
 
-/// Writes two versions after a first version from another release, and asserts that only the first of the two restates
-/// the settings.
+/// Starts a table with a version as another release would write it, then writes two more versions. Asserts that only
+/// the first of those two declares the table settings again.
 async fn continue_table(first: impl FnOnce(Version) -> VersionEntry) -> (Site, WallTime) {
     let site = lone_site().await;
     let at = site.clock.wall();

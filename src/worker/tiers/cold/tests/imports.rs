@@ -67,7 +67,7 @@ impl Holder<'_> {
         answered.await.unwrap()
     }
 
-    /// Returns the numbers of new, known and skipped rows.
+    /// Imports a group of trades, and returns the numbers of new, already stored and skipped rows.
     async fn import(&mut self, import: u64, group: Group) -> (u64, u64, u64) {
         let batch = ImportBatch { skips_conflicts: true, ..batch(import, group) };
         let it = self.work(ImportJob::Batch(batch)).await.unwrap().rows.remove(0);
@@ -86,7 +86,8 @@ fn history(site: &Site) -> TableSnapshot {
     TableSnapshot::open(site.copier.clone(), Arc::default(), u64::MAX, None).unwrap()
 }
 
-/// Returns the table's trades, after checking that every interval's candles count exactly the imported ones.
+/// Returns the table's trades. First checks that the candles of each interval count all of them except the `live`
+/// trades that were not imported.
 fn trades(site: &Site, live: u64) -> Vec<Row> {
     let (history, mut rows) = (history(site), Vec::new());
     let mut chunks = history.trades(Selection::everything()).unwrap();

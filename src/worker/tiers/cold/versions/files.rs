@@ -90,7 +90,7 @@ pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
     }
     if !tx.table_exists(None, "file")? {
         tx.execute_batch(concat!(create_files!(""), create_until_index!()))?;
-        // Without checksums, the store recomputes all derived tables.
+        // Deleting the checksums makes the store recompute all derived tables, which fills the new `file` table.
         tx.execute_batch("DELETE FROM checksum")?;
     }
     // An older release may have been staging a snapshot from another region.
@@ -116,7 +116,7 @@ pub(super) fn put(
         let values = params![table, at, created.0.cast_signed(), retention_s.cast_signed()];
         tx.prepare_cached(&put)?.execute(values)?;
     }
-    // A file that is added again ends its own earlier lifetime.
+    // End the lifetime of each replaced file. If a file is added again, end its earlier lifetime too.
     for DataFile { date, hash, .. } in replaced.iter().chain(files) {
         let end = format!(
             "UPDATE {prefix}file SET until = ?4, lost = ?5

@@ -19,12 +19,12 @@ const OWNED_IDS: &str = "import.ids";
 const IMPORT_VERSIONS: &str = "import.versions";
 /// Name of the set of minutes whose candles must be rebuilt, keyed by source.
 pub const STALE_MINUTES: &str = "import.stale";
-/// Name of a superset of the minutes with imported trades, keyed by source.
+/// Name of the set that contains every minute with imported trades, and possibly other minutes, keyed by source.
 pub const IMPORTED_MINUTES: &str = "import.minutes";
 
 pub type IdsBySource = BTreeMap<String, IdSet>;
 
-/// The trade ids that each import owns.
+/// The trade ids that each import owns. An import owns the ids of the rows that it added.
 #[derive(Clone, Default)]
 pub struct Ownership(IdsBySource);
 

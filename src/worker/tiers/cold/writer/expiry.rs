@@ -22,8 +22,8 @@ impl TableWriter {
         }
     }
 
-    /// Returns the version that removes a table's oldest expired days. Their ids are released, so that they can be
-    /// imported again under a longer retention.
+    /// Returns the version that removes a table's oldest expired days. The table also forgets those days' trade ids, so
+    /// that the trades can be imported again under a longer retention.
     pub(super) async fn build_expiry_version(
         &mut self,
         token: Token,

@@ -167,7 +167,8 @@ fn lacking_trades<'a>(
             entry.version.notes.import.as_ref().is_some_and(|it| reverted.contains(&it.id));
         let ids =
             entry.ids().map(|(source, ids)| count(ids.without(known.get(source).unwrap_or(&none))));
-        // Cap at the row count, because a range of time-based ids is larger than its number of rows.
+        // Cap the count at the number of rows. Rows without trade ids are identified by time, so their id range is
+        // larger than their number.
         let lacking = ids.fold(0, u64::saturating_add).min(entry.new_trades());
         (region, entry, if is_reverted { 0 } else { lacking })
     };

@@ -23,11 +23,13 @@ use cryptorun_core::wire::ImportedRows;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time budget for one step of a long job, because live trades and the lease wait for each step.
+/// The time budget for one step of a long job. It is short because the writer handles live trades and lease changes
+/// only between steps.
 pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
 /// Maximum number of id ranges in one batch, because the version must list every range that it adds.
 const ID_RANGES_MAX: usize = 20_000;
-/// Minutes this close to a changed trade are also marked stale, so that sparse trades produce few ranges.
+/// The candles within this many minutes of a changed trade are also marked for a rebuild, so that sparse trades produce
+/// few ranges of minutes.
 const MARGIN_MINUTES: u64 = 60;
 
 /// The rows and ids that an import batch adds to the table.
@@ -75,8 +77,8 @@ impl TableWriter {
         }
     }
 
-    /// Removes imported rows that live trades displace, or rebuilds the candles of an import whose client has
-    /// disconnected.
+    /// Removes the imported rows that live trades with the same ids replace, or rebuilds the candles of an import whose
+    /// client has disconnected.
     async fn background_step(&mut self, token: Token) -> Vec<VersionEntry> {
         let step = match &self.writing {
             Some(writing) if !writing.displacing.is_empty() => self.displace_step(token).await,
@@ -164,7 +166,7 @@ fn selection_of(groups: &[Group]) -> Selection {
     }
 }
 
-/// Returns, by source, the stored trades that the groups must be compared with.
+/// Returns, by source, the stored trades with which the imported `groups` of trades must be compared.
 fn read_nearby(
     folder: &Folder,
     files: &[DataFile],

@@ -14,7 +14,8 @@ use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::time::WallTime;
 
 impl TableWriter {
-    /// Adds to `stale`, the minutes whose candles must be rebuilt, those of stored trades with ids next to `changed`.
+    /// Finds the stored trades whose ids are next to the `changed` ids, and adds their minutes to `stale`, the set of
+    /// minutes whose candles must be rebuilt.
     pub(super) async fn add_neighbours(
         &self,
         changed: &IdsBySource,

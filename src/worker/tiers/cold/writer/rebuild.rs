@@ -53,7 +53,8 @@ struct RebuildStep {
     imported: IdsBySource,
     /// The minutes that the warm tier has supplied.
     live: IdsBySource,
-    /// For each source with a live feed: how far the table is proven, and the ids that the venue never issued.
+    /// For each source with a live feed: the time up to which the table is known to have every trade, and the ids that
+    /// the venue never issued.
     proofs: BTreeMap<String, (WallTime, IdSet)>,
     now_us: u64,
 }
@@ -116,7 +117,8 @@ impl TableWriter {
                 built.push(self.build_replacement(table, token, notes, replaced, files).await?);
             }
         }
-        // List the rebuilt minutes in a version of `trades`, to order it with the versions that marked them stale.
+        // Record the rebuilt minutes in a version of the `trades` table, so that the rebuild has a definite order
+        // relative to the versions that marked those minutes for a rebuild.
         let notes = VersionNotes { rebuilt: to_id_spans(rebuilt), ..VersionNotes::default() };
         built.push(self.build_replacement(TRADES, token, notes, Vec::new(), Vec::new()).await?);
         Ok((built, ImportJobResult { rows: Vec::new(), has_more }))
@@ -193,8 +195,8 @@ impl RebuildStep {
         Ok((changes, rebuilt, self.has_more))
     }
 
-    /// Rebuilds one day's stale candles. Returns the minutes that must wait until their live trades are proven
-    /// complete.
+    /// Rebuilds one day's outdated candles. Returns the minutes that must wait until the table is known to have all of
+    /// their live trades.
     fn rebuild(
         &self,
         folder: &Folder,
@@ -211,7 +213,8 @@ impl RebuildStep {
             files.iter().flat_map(|(_, rows)| rows.iter().cloned()).collect();
         series::keep_latest(&mut stored);
         let (mut new, mut waiting) = (Vec::new(), IdsBySource::new());
-        // Candles from the warm tier are replaced only for the minutes in `joined`.
+        // `joined` collects the minutes with live trades that were rebuilt. Only those minutes replace candles from the
+        // warm tier.
         let (mut with_live, mut joined) = (IdsBySource::new(), IdsBySource::new());
         let sums = self.sum_trades(folder, day, &selection.during(day.times.clone()))?;
         for ((source, minute), summed) in sums {
@@ -262,7 +265,8 @@ impl RebuildStep {
         Ok(waiting)
     }
 
-    /// Rewrites the longer candles whose minutes have `changed`, and those that an earlier part left unfinished.
+    /// Rewrites the longer candles in `changed`, and those that an earlier step wrote as unfinished because it rebuilt
+    /// only part of the day.
     fn rebuild_longer(
         &self,
         folder: &Folder,
@@ -325,8 +329,8 @@ impl RebuildStep {
             && !day.postponed.get(&source).is_some_and(|it| it.contains_any(minutes))
     }
 
-    /// Rebuilds a minute with live trades, or defers it until it is proven. Returns `None` if no import affects or
-    /// affected it.
+    /// Rebuilds the candle of a minute with live trades, or defers the rebuild until the table is known to have all of
+    /// those trades. Returns `None` if no current or reverted import affects the minute.
     fn rebuild_live_minute(
         &self,
         source: &str,

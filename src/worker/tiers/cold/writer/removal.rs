@@ -122,7 +122,8 @@ impl TableWriter {
         let built = self.build_replacement(TRADES, token, notes, replaced, files).await?;
         if let Some(writing) = &mut self.writing {
             writing.release(&released);
-            // Exclude released ids from later steps, because live trades may have reused them by then.
+            // Exclude the ids of the rows just removed from later steps, because live trades may have been stored under
+            // those ids by then.
             removal.ids.iter_mut().for_each(|(source, ids)| {
                 *ids = released.get(source).map_or(ids.clone(), |it| ids.without(it))
             });
@@ -171,7 +172,8 @@ impl RemovalStep {
                 *self.rows.entry(source.clone()).or_default() += found.len() as u64;
                 let stale = stale_minutes(found.iter().map(|it| it.at_us));
                 self.stale.entry(source.clone()).or_default().insert_all(&stale);
-                // Time-based ids are released as whole ranges in the last step.
+                // Record only real trade ids here. The time-based ids of rows without a trade id are removed as whole
+                // ranges in the last step.
                 let released = self.ids.entry(source).or_default();
                 for trade in found.iter().filter(|it| !is_synthetic_id(it.id)) {
                     released.insert(trade.id);

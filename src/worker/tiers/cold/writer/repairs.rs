@@ -17,7 +17,8 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
 
 impl TableWriter {
-    /// Returns the version that removes the files marked as lost, and releases their trade ids.
+    /// Returns the version that removes the files marked as lost. The version also removes their trade ids from the
+    /// table's set of stored ids.
     pub(super) async fn build_lost_files_version(
         &mut self,
         token: Token,
@@ -27,7 +28,8 @@ impl TableWriter {
             if lost.is_empty() {
                 continue;
             }
-            // Older releases would still count released ids as present.
+            // Remove the trade ids only if the cluster version supports that. Older releases would still count the
+            // removed ids as stored.
             let releases = table == TRADES
                 && self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
             let released =
@@ -77,7 +79,7 @@ impl TableWriter {
         self.run_blocking(subtract).await
     }
 
-    /// Returns the version that replaces the next stored row whose payload lost a conflict.
+    /// Returns the version that corrects the next stored trade that differs from the winner of a resolved conflict.
     pub(super) async fn build_correction_version(
         &mut self,
         token: Token,
@@ -147,7 +149,8 @@ fn correct_file(
     Ok(Some((file, files)))
 }
 
-/// Writes `bytes`, the `rows` trades that remain of `original` after others were removed, as a new file.
+/// Writes `bytes` as a new data file. They encode the `rows` trades that are left of the file `original` after other
+/// trades were removed.
 pub(super) fn write_remainder(
     folder: &Folder,
     original: &DataFile,

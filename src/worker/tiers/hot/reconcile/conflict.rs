@@ -7,15 +7,16 @@ use crate::tiers::hot::HotTier;
 use cryptorun_archive::export::text::exact_time;
 use cryptorun_core::types::region::RegionName;
 
-/// A description of a conflict. It may be shown wherever the trades themselves may.
+/// A description of a conflict between two versions of a trade. It may be shown only where the trades themselves may be
+/// shown.
 pub type ConflictDescription = String;
 
-/// Chooses between two versions of a trade when the venue's history cannot.
+/// The rule that chooses between two versions of a trade when the venue's history does not settle the conflict.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ConflictPolicy {
     #[default]
     TimestampWins,
-    /// This region's version wins. Between two other regions, the later version wins.
+    /// The named region's version of the trade wins. Between two other regions, the version with the later time wins.
     PrimaryRegionWins(RegionName),
     /// Neither version wins; both are kept for review.
     ManualReview,

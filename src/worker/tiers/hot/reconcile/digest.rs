@@ -19,7 +19,8 @@ pub struct TradeDigest {
 }
 
 impl TradeDigest {
-    /// Adds a trade. For a duplicate id the first version counts, until [`Self::replace`] is called.
+    /// Adds a trade to the checksums. If its id was added before, the first version of the trade keeps counting until
+    /// [`Self::replace`] is called.
     pub fn add(&mut self, trade: &Trade) {
         if self.ids.insert(trade.id) {
             let sum = self.sums.entry(trade.id / BLOCK_IDS).or_default();

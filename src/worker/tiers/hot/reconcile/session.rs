@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Newer trades are not compared, because they may still be in flight or being fetched.
+/// Trades that arrived more recently than this are not compared, because they may still be in flight or being fetched.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 /// Pause between 1 MB reads of the event log, which limits the scan to half a core.
 const READ_PAUSE: Duration = Duration::from_millis(25);
@@ -29,17 +29,18 @@ const TRADES_PER_MESSAGE_MAX: usize = 2_000;
 const BYTES_PER_SECOND: f64 = 1_000_000.0;
 /// Maximum differing subranges examined per round. The next comparison finds the rest.
 const DIFFERING_RANGES_MAX: usize = 1_024;
-/// Must allow the peer to read an event log of the maximum size twice before it sends anything.
+/// How long to wait for the peer's next message. The peer may have to read an event log of the maximum size twice
+/// before it sends anything.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How long to wait for received trades to reach the disk.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Variants are sent by index, so add new ones only at the end.
+/// A message of the event log comparison protocol. Variants are encoded by index, so add new ones only at the end.
 #[derive(Debug, Serialize, Deserialize)]
 enum CompareMessage {
     /// The id range of each source that the sender's log should hold completely.
     Spans(Vec<(Source, IdRange)>),
-    /// The ids actually in the sender's log, by index of the common range.
+    /// The ids that the sender's event log really has: one list for each id range that both sides agreed to compare.
     Found(Vec<Vec<IdRange>>),
     Trades(Vec<Trade>),
     /// Ends a sequence of `Trades` messages.
@@ -141,7 +142,8 @@ impl<'a> CompareSession<'a> {
         }
         let compared = self.digests.iter().map(|digest| digest.ids().count()).sum();
         self.progress.send_modify(|progress| progress.compared = compared);
-        // The last version of a duplicate id counts. Duplicates are known only now, so read them in a second scan.
+        // If an id was stored more than once, its last version counts. The duplicate ids are known only after the first
+        // scan, so read their trades in a second scan.
         let duplicates = self.digests.iter().map(|digest| digest.duplicates().clone()).collect();
         let mut log = LogScan::of(self.hot, &self.spans, duplicates);
         while let Some(trades) = log.next().await? {

@@ -149,7 +149,7 @@ impl Site {
 
     async fn compare(&mut self) -> ComparedTrades {
         self.hot.begin_comparing();
-        self.hot.begin_comparing(); // No effect: a run is in progress.
+        self.hot.begin_comparing(); // This second call has no effect, because a comparison run is already in progress.
         self.results.recv().await.unwrap()
     }
 }

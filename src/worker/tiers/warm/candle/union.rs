@@ -11,12 +11,12 @@ use crate::ingest::model::{IdRange, Trade};
 use crate::tiers::warm::batch::encode_row;
 use cryptorun_core::model::reconcile::Fates;
 
-/// The result of merging the fork rows of one interval.
+/// The result of merging the candles that forks hold for one interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnionResult {
     /// The new current candle, if the merge changed it.
     pub merged: Option<Candle>,
-    /// The number of fork rows with each outcome.
+    /// How many of the forks' candles had each merge outcome.
     pub fates: Fates,
     /// The number of trades that the merge added.
     pub gained: u64,

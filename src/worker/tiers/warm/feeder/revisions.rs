@@ -1,4 +1,5 @@
-//! Revises written candles after refills, corrections, repairs and the end of a quarantine.
+//! Revises candles that were already written: after missing trades are recovered, a trade is corrected, a damaged row
+//! is repaired, or the host's clock becomes trustworthy again.
 
 use super::{AddTrade, Feeder, FeederError};
 use crate::ingest::ids::SourceIds;
@@ -11,7 +12,7 @@ use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
-/// Maximum rows that one batch releases from quarantine.
+/// The maximum number of quarantined rows (written with an untrusted clock) that one batch rewrites.
 const RELEASED_MAX: usize = 50_000;
 
 impl Feeder {
@@ -178,7 +179,8 @@ impl Feeder {
         Ok(())
     }
 
-    /// Rewrites quarantined rows once this host's clock is healthy. Their values depend only on venue time.
+    /// Once this host's clock is healthy, rewrites the rows that were quarantined because the clock was too far off.
+    /// Their values are still correct, because they depend only on venue time.
     pub(super) async fn release_quarantined(&mut self) -> Result<(), FeederError> {
         let candles = self.candles.as_mut().filter(|_| (self.clock)() != ClockState::Quarantined);
         let Some(candles) = candles else { return Ok(()) };

@@ -1,7 +1,8 @@
 //! Removes the candles that a record declares expired.
 //!
-//! Every replica applies the same record, so replicas at equal positions stay equal. Each source keeps its unproven
-//! candles, and its newest candle, which later trade ids must continue.
+//! Every replica applies the same record, so replicas at equal positions stay equal. Each source keeps the candles
+//! after the time up to which it is known to be complete. It also keeps its newest candle, so that a gap before later
+//! trade ids can be detected.
 
 use super::{DELETE, EARLIEST, LATEST, ids, source_of, verify_row};
 use crate::ingest::ids::IdSet;

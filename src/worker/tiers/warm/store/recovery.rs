@@ -22,7 +22,8 @@ pub(super) fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
 
 pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
     if damaged.contains(&UNDO.table) {
-        // Without these records the store cannot roll back, and is rebuilt if a fork requires a rollback.
+        // Discard the damaged undo log and the stored records. The store can then no longer roll back, so it is rebuilt
+        // if a fork requires a rollback.
         tx.execute_batch("DELETE FROM undo; DELETE FROM batch;")?;
     }
     for (key, candle) in misfiled(tx)? {

@@ -20,7 +20,8 @@ const COLUMNS: [&str; 9] =
 /// For each candle open time, the number of intact rows of all sources and the sum of their checksums.
 pub type MinuteDigests = BTreeMap<u64, (u32, i64)>;
 
-/// The digests and faults of one time bucket at one position.
+/// The result of scanning the candles of one time range at one log position: their digests, and any damaged or missing
+/// rows.
 pub struct BucketScan {
     pub at: Position,
     pub digests: MinuteDigests,
@@ -128,8 +129,9 @@ impl CandleStore {
         Ok(rows)
     }
 
-    /// Applies a repair prepared at position `at`. Returns false and does nothing if the position has changed.
-    /// `released` ids are removed from the id table, which makes them a hole for the coverage repair.
+    /// Applies a repair that was prepared at position `at`. Returns false and does nothing if the store's position has
+    /// changed. The `released` ids are removed from the id table, so that the coverage repair sees them as missing and
+    /// refetches their trades.
     pub fn repair(
         &self,
         at: Position,

@@ -26,7 +26,8 @@ const SCAN_ATTEMPTS_MAX: usize = 3;
 const CATCH_UP_DELAY: Duration = Duration::from_millis(150);
 /// Maximum rows per source in one response.
 const ROWS_MAX: usize = 20_000;
-/// Maximum faults, and maximum differing minutes, repaired per attempt. Each takes a round trip.
+/// The maximum number of damaged rows, and separately of minutes that differ between regions, that one attempt repairs.
+/// Each repair takes a round trip to another region.
 const REPAIRS_MAX: usize = 60;
 
 #[derive(Clone)]
@@ -34,7 +35,8 @@ pub(super) struct BucketResult {
     pub schema: Option<String>,
     pub structure: Option<String>,
     pub digest: CheckResult,
-    /// Whether another region responded from a different position.
+    /// Whether the comparison must be repeated, because another region was at a different log position or rows were
+    /// just repaired.
     pub is_catching_up: bool,
     /// Whether any fault or mismatch was found, even if it has been repaired.
     pub has_findings: bool,
@@ -170,8 +172,8 @@ impl CandleValidator {
         Ok((result, false))
     }
 
-    /// Repairs a fault with rows from another region. If no region has them, their trades become a hole that the holder
-    /// refills.
+    /// Repairs damaged or missing rows with copies from another region. If no region has the rows, their trades are
+    /// marked as missing, so that the lease holder adds them again.
     async fn repair_fault(&self, at: Position, fault: &RowFault) -> Result<bool, StoreError> {
         let RowComparison { mut patch, is_exhaustive, .. } =
             self.compare_rows(at, Some(fault.source.clone()), fault.times.clone()).await?;

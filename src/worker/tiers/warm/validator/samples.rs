@@ -20,7 +20,8 @@ const ANOMALY_BASIS_POINTS: f64 = 50.0;
 /// Minutes with fewer trades are not compared between venues, because their price range is not representative.
 const ANOMALY_TRADES_MIN: u64 = 10;
 
-/// Candles that differed from their trades. They are rechecked while those trades are in memory.
+/// The candles that did not match a recomputation from their trades, by source and open time. They are rechecked while
+/// those trades are in memory.
 pub(super) type Suspects = BTreeSet<(Source, u64)>;
 
 impl CandleValidator {
@@ -68,7 +69,8 @@ impl CandleValidator {
         }
         let before = std::mem::replace(&mut *lock(&self.suspects), differing.clone());
         if before.is_empty() && !differing.is_empty() {
-            // The regions' trades may differ. A comparison resolves the conflict and corrects the candle.
+            // The candle may have been built from another region's version of a trade. Comparing the regions' event
+            // logs resolves such a conflict and corrects the candle.
             self.hot.begin_comparing();
         }
         match differing.first() {

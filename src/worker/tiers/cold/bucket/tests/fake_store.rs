@@ -14,7 +14,7 @@ const SLOW_CHUNK_DELAY: Duration = Duration::from_millis(170);
 #[derive(Clone, Copy, PartialEq)]
 pub enum Behaviour {
     Correct,
-    /// Ignores `If-None-Match`.
+    /// The store ignores the `If-None-Match` header, and overwrites existing objects.
     Overwrites,
     Slow,
 }
