@@ -25,12 +25,14 @@ pub trait Checker: Send + Sync {
         Vec::new()
     }
 
-    /// Checks valid files against each other and against their certificates. A finding's subject is a path.
+    /// Checks valid settings files against each other and against their certificates. The `subject` of each returned
+    /// finding is a file's path.
     fn cross_check(&self, _files: &[PathBuf]) -> Vec<Finding> {
         Vec::new()
     }
 
-    /// Checks the processes that these files describe on this machine; without paths, the installed ones.
+    /// Runs the `doctor` checks for the local processes that these settings files describe. If no paths are given, uses
+    /// the installed settings files.
     fn inspect_host<'a>(&'a self, _paths: &'a [PathBuf]) -> LocalBoxFuture<'a, Vec<Finding>> {
         Box::pin(async { Vec::new() })
     }
@@ -85,7 +87,8 @@ impl Context {
         self.client.change(Method::Post, path, body).await
     }
 
-    /// Returns an optional reason: the given one, or one prompted for on a terminal.
+    /// Returns the reason for the audit log: `given` if it is set, and otherwise what the user types at a prompt on a
+    /// terminal.
     pub fn optional_reason(&mut self, given: Option<String>) -> Option<String> {
         given
             .filter(|reason| !reason.trim().is_empty())

@@ -23,7 +23,8 @@ use super::venue::{
 /// The maximum number of trades in one REST response.
 const PAGE_SIZE: usize = 1_000;
 
-/// Keeps a request below 4 kB; larger ones have been ignored without an answer.
+/// The maximum number of streams per subscription request. It keeps a request below 4 kB, because Binance has ignored
+/// larger requests without responding.
 const STREAMS_PER_REQUEST: usize = 80;
 
 /// Snapshot depths that the venue offers.
@@ -175,7 +176,7 @@ fn levels(instrument: &Instrument, data: &[(&str, &str)]) -> Result<Vec<Level>, 
     data.iter().map(|(price, qty)| fields.level(price, qty)).collect()
 }
 
-/// Returns the weight that the venue charges for a request.
+/// Returns how many units of Binance's REST rate limit (its "weight") a request for `path` uses.
 fn weight(path: &str) -> u32 {
     let limit = path.rsplit_once("limit=").and_then(|(_, limit)| limit.parse::<u32>().ok());
     match (path.starts_with("/api/v3/depth"), limit) {
@@ -206,7 +207,8 @@ impl VenueAdapter for Binance {
             // The venue allows 300 connection attempts in 5 min per IP address.
             connect_every: Duration::from_secs(2),
             connect_burst: 10,
-            // The venue allows a weight of 1 200 a minute; these limits use at most 300 + 600.
+            // Binance allows 1 200 units of request weight a minute. These limits use at most 900: a burst of 300, plus
+            // 600 a minute.
             rest: RestLimits {
                 per_weight: Duration::from_millis(100),
                 burst: 300,

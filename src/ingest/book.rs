@@ -1,7 +1,8 @@
 //! An order book: the price levels of both sides.
 //!
-//! Kraken maintains a window of fixed depth. The other venues send every level, and all are kept. If their snapshot was
-//! truncated, nothing is known beyond its worst level, and the book needs a new snapshot when the price moves there.
+//! Kraken sends only a fixed number of best levels. The other venues send every level, and all are kept. If a snapshot
+//! was truncated, nothing is known beyond its worst level, and the book needs a new snapshot when the price moves
+//! there.
 //!
 //! A snapshot replaces the book; it is never merged with older levels.
 
@@ -11,7 +12,8 @@ use super::model::Level;
 
 /// Levels kept per side. Coinbase's deepest book has about 40 000.
 const LEVELS_MAX: usize = 200_000;
-/// A truncated side needs a new snapshot when it shrinks to this many levels, while its best levels are still exact.
+/// When a side of the book that came from a truncated snapshot shrinks to this many levels, a new snapshot is needed.
+/// At that point the best levels are still exact.
 const REFILL_AT: usize = 25;
 
 /// An order book. By default it keeps every level that it receives.
@@ -22,7 +24,8 @@ pub struct Book {
     /// The quantity at each price; never zero.
     asks: BTreeMap<i64, i64>,
     bids: BTreeMap<i64, i64>,
-    /// The worst prices up to which each side is known, if it was truncated.
+    /// The lowest bid price of a truncated snapshot; lower bids are unknown. `highest_known_ask` is the same limit for
+    /// asks.
     bid_end: Option<i64>,
     ask_end: Option<i64>,
 }
@@ -49,8 +52,8 @@ impl Book {
         }
     }
 
-    /// Applies one update. If a price occurs twice, the later entry wins. Levels outside the window are removed here,
-    /// because venues send no deletion for them, and only after the whole update is applied.
+    /// Applies one update. If a price occurs twice, the later entry wins. Levels beyond the book's maximum depth are
+    /// removed after the whole update is applied, because venues send no deletion for them.
     pub fn apply(&mut self, bids: &[Level], asks: &[Level]) {
         let (bid_end, ask_end) = (self.bid_end, self.ask_end);
         set_levels(&mut self.bids, bids.iter().filter(|it| bid_end.is_none_or(|e| it.price >= e)));
@@ -118,7 +121,7 @@ mod tests {
     fn levels_beyond_the_depth_are_cut_after_the_whole_message() {
         let mut book = Book::new(2);
         book.load_snapshot(&[level(9, 1), level(8, 1)], &[level(11, 1), level(12, 1)]);
-        // One update adds price 10 and deletes price 9, so price 8 never leaves the window.
+        // The same update adds price 10 and deletes price 9, so price 8 stays among the best two bids.
         book.apply(&[level(10, 1), level(9, 0)], &[]);
         assert_eq!(book.bids().map(|l| l.price).collect::<Vec<_>>(), [10, 8]);
         book.apply(&[], &[level(10, 3)]);

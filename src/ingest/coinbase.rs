@@ -230,7 +230,8 @@ impl VenueAdapter for Coinbase {
         Capabilities {
             venue: VenueId::Coinbase,
             channels: Channel::ALL,
-            // The venue refuses a 31st book: "too many L2 streams requested in a single session".
+            // Coinbase allows 30 order books per connection, and refuses more with "too many L2 streams requested in a
+            // single session".
             pairs_max: 30,
             pairs_per_request: usize::MAX,
             paging: Paging::Backwards(PAGE_SIZE as u64),
@@ -290,7 +291,8 @@ impl VenueAdapter for Coinbase {
         self.pairs.insert(instrument.symbol.clone(), instrument);
     }
 
-    /// The venue lists the trades below the id `after`, newest first.
+    /// Builds the REST path for a page of trades. Despite its name, Coinbase's `after` parameter selects the trades
+    /// with lower ids, newest first.
     fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
         let after_id = from.id?.saturating_add(PAGE_SIZE as u64);
         Some(format!("/products/{}/trades?limit={PAGE_SIZE}&after={after_id}", dashed(symbol)))

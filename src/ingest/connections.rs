@@ -21,7 +21,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The minimum time between merges of the connections' reports. Each connection publishes a few reports a second.
+/// The minimum time between merges of the connections' status reports. Each connection publishes a few reports a
+/// second.
 const REPORT_MERGE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Connections {
@@ -30,9 +31,10 @@ pub struct Connections {
     multiplexer: Option<Multiplexer>,
 }
 
-/// Presents several connections as one feed: merges their reports and routes region updates to them.
+/// Presents several connections as one feed: merges their status reports, and routes updates from other regions to
+/// them.
 struct Multiplexer {
-    /// The report of each connection. Connections that carry trades come first.
+    /// The latest status of each connection. Connections that carry trades come first.
     reports: Vec<watch::Receiver<Arc<FeedReport>>>,
     merged_report: watch::Sender<Arc<FeedReport>>,
     /// Updates from other regions. `router` forwards each to the connection that carries the pair's trades.

@@ -41,7 +41,7 @@ pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
 
     let parts = split(text).ok_or_else(not_a_number)?;
     let digits = parts.whole.bytes().chain(parts.fraction.bytes());
-    // The number of digits to keep, counted from the first of `digits`.
+    // The number of leading digits that form the fixed-point integer. Any digit after them must be zero.
     let keep = parts.whole.len() as i64 + parts.exponent + i64::from(scale);
 
     let mut mantissa: i64 = 0;
@@ -126,7 +126,8 @@ fn split(text: &str) -> Option<DecimalParts<'_>> {
     Some(DecimalParts { negative, whole, fraction, exponent })
 }
 
-/// Parses an exponent of at most three digits. Larger ones are zero or out of range for every instrument.
+/// Parses an exponent of at most three digits. A longer exponent would make the number zero or out of range for every
+/// instrument.
 fn exponent(text: &str) -> Option<i64> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if digits.is_empty() || digits.len() > 3 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {

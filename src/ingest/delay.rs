@@ -50,7 +50,7 @@ mod tests {
             let boot = BootTime(second * 1_000_000_000);
             let now = Now { boot, wall: WallTime(1_000_000 + second * 1_000) };
             delay.record(now, (now.wall.0 - took_ms) * 1_000);
-            delay.record(now, 0); // Ignored: within the sample interval.
+            delay.record(now, 0); // This sample is ignored, because it comes too soon after the previous sample.
             delay.median_us()
         };
         assert_eq!(receive(1, 40), Some(40_000));

@@ -19,8 +19,8 @@ use super::sequence::TradeMark;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FeedEvent {
     Trade(Trade, Via),
-    /// The connection has reached `at_us`, so earlier candles may close. This does not prove completeness: a pair's
-    /// trades can stop while the connection stays up.
+    /// The connection has received data up to the venue's time `at_us`, so earlier candles may close. Trades may still
+    /// be missing: a pair's trades can stop arriving while the connection stays up.
     Watermark {
         source: Source,
         at_us: u64,
@@ -38,28 +38,29 @@ pub enum FeedEvent {
         source: Source,
         ids: IdRange,
     },
-    /// A fact from the venue, sent after the trades that it refers to. It is stored in the coverage ledger, not in the
-    /// event log.
+    /// Information from the venue about which trade ids exist, sent after the trades that it refers to. It is stored in
+    /// the coverage ledger, which tracks where the data has no missing trades, and not in the event log.
     Evidence {
         source: Source,
         fact: Fact,
     },
 }
 
-/// Evidence from a venue about one source's trade ids. Regions exchange it, so add variants only at the end.
+/// Information from a venue about which trade ids of one pair exist. Regions send it to each other in serialized form,
+/// so add variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fact {
     Latest(Latest),
     /// The venue skipped these ids, so no trade is missing there.
     NotIssued(IdRange),
-    /// The venue restarted its ids; this is the first trade of the new series.
+    /// The venue restarted its trade numbering; this is the first trade with the new numbering.
     SeriesBegan(TradeMark),
 }
 
-/// No trade before `to_us` has an id above `last_id`.
+/// A venue's confirmation of a pair's latest trade: no trade before the time `to_us` has an id above `last_id`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Latest {
-    /// `None` if the venue lists no trade.
+    /// The id of the pair's latest trade; `None` if the venue lists no trade.
     pub last_id: Option<u64>,
     pub to_us: u64,
     /// The venue does not trade the pair.
@@ -75,7 +76,7 @@ pub enum Via {
     History,
     /// Another region's copy.
     Region(RegionName),
-    /// An event log record that does not store the original route.
+    /// The trade was read from an event log record, which does not store how the trade originally arrived.
     Log,
 }
 
@@ -123,10 +124,10 @@ impl BookGap {
     }
 }
 
-/// The feed's state for one symbol. Readers may trust its data only in `Live`.
+/// The feed's state for one symbol. Readers may trust the symbol's data only in the state `Live`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SymbolState {
-    /// The book or the last trade has not been confirmed on this connection yet.
+    /// This connection is still waiting for a valid order book, or to learn which trade is the pair's latest.
     #[default]
     Waiting,
     /// Subscribed and verified, even if the pair rarely trades.
@@ -152,8 +153,8 @@ pub struct SetAside {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SetAsideCause {
-    /// The venue has not traded the pair since this process started. Venues list different pairs, so
-    /// this is not a fault.
+    /// The venue has not traded the pair since this process started. Not every venue lists every pair, so this is not a
+    /// fault.
     Unlisted,
     Delisted,
     Suspended,
@@ -200,7 +201,8 @@ pub enum ConnectionPhase {
 pub struct FeedReport {
     pub venue: Option<VenueId>,
     pub phase: ConnectionPhase,
-    /// Whether a connection for trades works. Quiet and set-aside pairs do not change this.
+    /// Whether a connection that carries trades is working, even if some pairs have no trades or are not being
+    /// streamed.
     pub live: bool,
     /// The venue's status, such as `maintenance`, while it is not in normal operation.
     pub maintenance: Option<String>,
@@ -208,7 +210,7 @@ pub struct FeedReport {
     pub last_error: Option<String>,
     /// The end of the last rate-limit pause of REST requests.
     pub rest_paused_until: BootTime,
-    /// Why the last REST request failed, until one succeeds.
+    /// Why the last REST request failed; cleared when a request succeeds.
     pub rest_error: Option<String>,
     pub connections: u64,
     pub frames: u64,
@@ -216,7 +218,8 @@ pub struct FeedReport {
     pub quarantined: u64,
     pub unknown: u64,
     pub refused: u64,
-    /// When a stream was last shown to work: by market data, or by REST confirming that there was none.
+    /// When the stream was last known to work: it delivered market data, or a REST request showed that it had missed no
+    /// trade.
     pub last_data: Option<BootTime>,
     /// The median time from the venue's timestamp to local receipt, including any clock offset.
     pub delay_us: Option<i64>,
@@ -240,8 +243,8 @@ pub struct SymbolReport {
     pub resyncs: u64,
     /// The current quote; `None` while the book is unverified.
     pub quote: Option<Quote>,
-    /// The last quote of a verified book. `unverified_for` is how long the book was unverified in the last five
-    /// minutes.
+    /// The last quote from a time when the order book was valid. `unverified_for` is how long the book was not valid in
+    /// the last five minutes.
     pub last_quote: Option<Quote>,
     pub unverified_for: Duration,
     pub set_aside: Option<SetAside>,
@@ -253,7 +256,8 @@ impl SymbolReport {
     /// Combines this report's trade fields with the book fields from another connection's report.
     fn with_book(&self, book: Self) -> Self {
         let state = match (self.state, book.state) {
-            // The two connections refresh the listing at different times.
+            // Only the book connection considers the pair untraded. This can happen briefly, because each connection
+            // refreshes the venue's list of pairs on its own schedule.
             (SymbolState::Live, SymbolState::Refused) => SymbolState::Waiting,
             (SymbolState::Live, book) => book,
             (trades, _) => trades,

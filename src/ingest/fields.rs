@@ -6,7 +6,8 @@ use super::venue::{Channel, DecodeError};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// The maximum scale of a number with more decimals than declared. No venue's tick is finer, so more is corruption.
+/// The most decimals accepted in a trade's number that exceeds the pair's declared precision. No venue uses a finer
+/// tick size, so a number with more decimals is corrupt.
 const UNDECLARED_SCALE_MAX: u8 = 12;
 
 pub struct FieldParser<'a> {
@@ -27,8 +28,8 @@ impl FieldParser<'_> {
         })
     }
 
-    /// Reads a trade's number at the declared scale, or at the smallest one that holds it: the trade
-    /// may predate a coarser tick size, or follow a finer one that is not known here yet.
+    /// Parses a trade's price or quantity at the pair's declared scale or, if it has more decimals, at the smallest
+    /// scale that fits. The venue may have changed the tick size since the trade, or since the scale was loaded.
     fn number_with_scale(
         &self,
         field: &'static str,

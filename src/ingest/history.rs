@@ -13,14 +13,16 @@ use super::ids::IdSet;
 use super::model::{IdRange, PairStatus, Source, Symbol, Trade, VenueId};
 use super::series::{in_series_of, is_out_of_order, venue_id};
 
-/// The maximum number of pages per query. A page holds a thousand trades, so more than this in a minute is an error.
+/// The maximum number of pages fetched for one time range. A page holds a thousand trades, so needing more pages for a
+/// one-minute range is treated as an error.
 const PAGES_MAX: usize = 20;
 
 /// The maximum number of requests in a binary search for an id at a venue that pages by time.
 const SEARCH_STEPS_MAX: usize = 48;
 /// The search pages forward instead of bisecting when the id is at most this many pages ahead.
 const FORWARD_PAGES_MAX: u64 = 3;
-/// A trade more than this long after the expected times belongs to a later id series that reuses the id.
+/// If a trade has a requested id but is more than this much later than the expected times, it is a different trade: the
+/// venue restarted its numbering and reused the id.
 const SERIES_TIME_TOLERANCE_US: u64 = 1_000_000;
 
 /// Why a venue's history could not serve a request.
@@ -44,7 +46,7 @@ pub enum HistoryError {
     UnreadableRows(Source),
     #[error("{0} has more than {PAGES_MAX} pages of trades there")]
     TooManyPages(Source),
-    /// An outage of a history that does not use REST, such as a simulated one.
+    /// A trade history that does not use REST, such as a simulated history, is unavailable.
     #[error("{0}")]
     Unavailable(&'static str),
 }
@@ -53,10 +55,10 @@ pub enum HistoryError {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ListedTrades {
     pub trades: Vec<Trade>,
-    /// The ids that the response covers: the venue has no other trades among them. Empty if its list does not reach the
-    /// range.
+    /// The requested ids that the response accounts for: the venue has no trades with these ids other than those in
+    /// `trades`. Empty if the venue's list does not reach the requested range.
     pub covered: IdSet,
-    /// The covered ids that the venue never issued.
+    /// The ids in `covered_ids` that the venue never assigned to a trade.
     pub skipped: IdSet,
 }
 
@@ -170,7 +172,8 @@ impl VenueHistory {
         Ok(self.adapter().venue.decode_trades(symbol, &body)?)
     }
 
-    /// Finds the page with the venue's id `wanted` at a venue that lists by time, or the last page before it.
+    /// Binary-searches by time for the page of trades that contains the venue's trade id `wanted`. If no page contains
+    /// that id, returns the last page before it.
     async fn search(
         &self,
         source: &Source,
@@ -183,7 +186,8 @@ impl VenueHistory {
         let mut from = early;
         for _ in 0..SEARCH_STEPS_MAX {
             let mut page = self.page(source, from).await?;
-            // A page may span a restart of the ids. Keep only the series that is closest to the wanted id.
+            // The venue may have restarted its trade numbering within this page. Keep only the run of trades whose ids
+            // are closest to the wanted id.
             page.trades.sort_by_key(|trade| (trade.at_us, trade.id));
             let runs = page.trades.chunk_by(|a, b| !is_out_of_order(a.mark(), b.mark()));
             let distance = |run: &&[Trade]| run.iter().map(|trade| trade.id.abs_diff(wanted)).min();
@@ -245,7 +249,8 @@ impl TradeHistory for VenueHistory {
         Err(HistoryError::TooManyPages(source.clone()))
     }
 
-    /// Needs one request at a venue that pages by id, and a binary search at a venue that pages by time.
+    /// Fetches the trades with one request if the venue pages by id, or with a binary search if the venue pages by
+    /// time.
     async fn trades_by_id(
         &self,
         source: &Source,
@@ -268,7 +273,8 @@ impl TradeHistory for VenueHistory {
         let (first, last) =
             (page.trades.first().map(|it| it.id), page.trades.last().map(|it| it.id));
         let listed = match (paging, first.zip(last)) {
-            // A full page covers only its own ids. A shorter page reaches the start of the venue's history.
+            // When paging backwards, a full page says nothing about ids below its first trade. A shorter page has
+            // reached the start of the venue's history, and is handled below.
             (Paging::Backwards(_), Some((first, last))) if page.next.is_some() => {
                 IdSet::span(first, last)
             }

@@ -162,7 +162,7 @@ impl IdSet {
     }
 }
 
-/// Ranges whose first id is above their last are empty.
+/// Collects ranges into a set. A range whose first id is above its last id adds nothing.
 impl FromIterator<IdRange> for IdSet {
     fn from_iter<T: IntoIterator<Item = IdRange>>(ranges: T) -> Self {
         let mut set = Self::new();

@@ -1,11 +1,11 @@
-//! The state machine of one venue connection: it takes frames and the time, and returns actions.
+//! The intake: the state machine of one venue connection. It takes frames and the time, and returns actions.
 //!
 //! It has no socket and no clock; `session.rs` supplies both. This file routes frames and REST responses to the pairs'
 //! streams. Submodules track the venue's list of pairs, send subscriptions, and check the connection's liveness.
 //!
 //! ```text
-//! Disconnected → Instruments → Subscribing → Live
-//!       ↑_____________|______________|_________|   silence, lost frames, no acknowledgement
+//! Disconnected → AwaitingInstruments → Subscribing → Live
+//!       ↑_________________|_________________|_________|   silence, lost frames, no acknowledgement
 //! ```
 
 mod listing;
@@ -43,8 +43,8 @@ const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(180);
 /// How often the venue is pinged for its time, so that the watermark advances in a quiet market.
 const PING_EVERY: Duration = Duration::from_secs(5);
 
-/// A venue time further ahead of ours than this does not move the watermark: one of the clocks is wrong, and a wrong
-/// watermark closes candles permanently.
+/// A venue timestamp that is more than this far ahead of the local clock does not advance the watermark. One of the two
+/// clocks is wrong, and a wrong watermark would close candles permanently.
 const VENUE_CLOCK_AHEAD_MAX_US: u64 = 10_000_000;
 
 /// The current time: monotonic for measuring durations, and wall clock for comparing with venue timestamps.
@@ -55,7 +55,7 @@ pub struct Now {
 }
 
 impl Now {
-    /// Returns a venue's time, unless it is implausibly far ahead of ours.
+    /// Returns the venue timestamp `at_us`, or `None` if it is implausibly far ahead of the local clock.
     fn plausible(self, at_us: u64) -> Option<u64> {
         (at_us <= self.wall.0.saturating_mul(1_000).saturating_add(VENUE_CLOCK_AHEAD_MAX_US))
             .then_some(at_us)
@@ -84,7 +84,7 @@ impl IntakeAction {
     }
 }
 
-/// The actions that a step of the intake asks its caller to execute, in order.
+/// The actions that the [`Intake`] state machine asks its caller to execute, in order.
 pub type Actions = Vec<IntakeAction>;
 
 /// A REST request. At most one per symbol and kind is in flight.
@@ -100,7 +100,7 @@ pub struct Fetch {
 pub enum FetchKind {
     Trades,
     LatestTrades,
-    /// The trades with which a new series of ids may have begun.
+    /// A page of trades that is searched for the first trade after the venue restarted its numbering.
     SeriesStart,
     Instrument,
     Book,
@@ -141,7 +141,8 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// Creates an intake. `resume` gives the end of each symbol's stored trades, so that missed trades are detected.
+    /// Creates the state machine for one connection. `resume` gives the end of each symbol's stored trades, so that
+    /// missed trades are detected.
     pub fn new(
         venue: Box<dyn VenueAdapter>,
         symbols: &[Symbol],
@@ -179,8 +180,8 @@ impl Intake {
         }
     }
 
-    /// Randomizes the order in which quiet pairs are confirmed. Regions share their confirmations, so each should start
-    /// with different pairs.
+    /// Randomizes the order in which pairs without recent trades are checked by REST. Regions share the results of
+    /// these checks, so each region should start with different pairs.
     pub fn shuffle_confirmation_order(&mut self, random: &dyn Random) {
         self.streams
             .values_mut()
@@ -216,14 +217,15 @@ impl Intake {
         next
     }
 
-    /// Returns whether this connection delivers every pair that is not set aside.
+    /// Returns whether this connection delivers every pair, except for pairs that are set aside because of a fault or
+    /// because the venue does not trade them.
     pub fn is_fully_subscribed(&self) -> bool {
         self.phase == ConnectionPhase::Live
             && self.streams.values().all(Stream::is_fully_subscribed)
     }
 
-    /// Takes over the state of the replaced connection's intake, then applies the trades that this connection received
-    /// during the overlap.
+    /// Takes over the state of the connection that this one replaces, then applies the trades that this connection
+    /// received while both were open.
     pub fn take_over(
         &mut self,
         now: Now,
@@ -284,7 +286,7 @@ impl Intake {
             "frame quarantined"
         );
         if let DecodeError::Number { source: DecimalError::NeedsRounding { .. }, .. } = error {
-            self.listing.refresh_soon(now.boot); // The tick size has become finer.
+            self.listing.refresh_soon(now.boot); // The number has more decimals than expected, so the tick size has probably changed.
         }
         if matches!(error.channel(), Some(Channel::Trade | Channel::Instrument)) {
             return;
@@ -386,7 +388,8 @@ impl Intake {
         self.send_requests(now, out);
     }
 
-    /// Applies trades or evidence from another region. Also works while disconnected.
+    /// Applies an update from another region: trades, a watermark, or information about trade ids. Also works while
+    /// disconnected.
     pub fn on_region_update(&mut self, now: Now, update: RegionUpdate, out: &mut Actions) {
         let RegionUpdate { region, update } = update;
         match update {
@@ -465,7 +468,8 @@ impl Intake {
     }
 
     pub fn report(&self, now: Now) -> FeedReport {
-        // A snapshot from REST is valid, but a stalled stream would never update it.
+        // Withhold quotes during maintenance or after a stall. A book loaded by REST looks valid, but a stalled stream
+        // would never update it.
         let books_are_current =
             self.counts.maintenance.is_none() && self.liveness.is_trusted(now.boot);
         let symbol = |(symbol, stream): (&Symbol, &Stream)| {

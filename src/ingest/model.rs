@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 pub use cryptorun_core::types::symbol::Symbol;
 
-/// A venue with a live adapter. The set is closed, because it is used in metric labels and stored rows.
+/// A venue that has an adapter for live data. This is a fixed list, because the values appear in metric labels and
+/// stored rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VenueId {
@@ -48,8 +49,8 @@ impl VenueId {
         Self::ALL.into_iter().find(|venue| venue.code() == code)
     }
 
-    /// Returns by how much the stream's and REST's time of one trade may differ. Kraken keeps nanoseconds, and its REST
-    /// API prints them as a binary double, which can round into the next microsecond.
+    /// Returns by how much a trade's timestamp may differ between the WebSocket stream and REST. Kraken keeps
+    /// nanoseconds, and its REST API prints them as a binary double, which can round into the next microsecond.
     pub fn time_tolerance_us(self) -> u64 {
         match self {
             Self::Kraken => 1,
@@ -148,7 +149,8 @@ impl Side {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trade {
     pub source: Source,
-    /// The venue's trade id plus the offset of its id series; see [`crate::series`].
+    /// The venue's trade id, plus an offset that grows each time the venue restarts its numbering; see
+    /// [`crate::series`].
     pub id: u64,
     pub price: i64,
     pub qty: i64,

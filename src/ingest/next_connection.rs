@@ -45,7 +45,8 @@ impl NextConnection {
                 match action {
                     IntakeAction::Emit(FeedEvent::Trade(trade, _)) => self.trades.push(trade),
                     IntakeAction::Send(text) => self.socket.send(text).await?,
-                    // The current connection repairs trade gaps, because it knows which trades are missing.
+                    // Skip requests for missing trades. The connection that is being replaced makes them, because it
+                    // knows which trades are missing.
                     IntakeAction::Fetch(fetch)
                         if matches!(fetch.kind, FetchKind::Trades | FetchKind::SeriesStart) => {}
                     IntakeAction::Fetch(fetch) => self.socket.start_fetch(fetch),

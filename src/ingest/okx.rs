@@ -244,7 +244,8 @@ impl VenueAdapter for Okx {
             truncates_books: false,
             // The venue responds to every ping.
             silence_max: Duration::from_secs(15),
-            // Probing a quiet book costs two of the 480 requests an hour that a connection may send.
+            // Testing a quiet connection by resubscribing to a book uses two of the 480 requests an hour that a
+            // connection may send.
             quiet_max: Duration::from_secs(30),
             // The venue allows three connection attempts a second per IP address.
             connect_every: Duration::from_secs(1),
@@ -294,7 +295,8 @@ impl VenueAdapter for Okx {
                 out.push(VenueEvent::Unsubscribed { channel, symbol });
             }
             (Some("error"), channel, symbol) => {
-                // Errors have no `arg`; the text says "… channel:books,instId:ODD-USD doesn't exist".
+                // An error has no `arg` field, so take the channel and pair from its text, such as "…
+                // channel:books,instId:ODD-USD doesn't exist".
                 let text = envelope.msg.unwrap_or_default();
                 let channel = channel.or_else(|| channel_of(word_after(&text, "channel:")?));
                 let symbol = symbol.or_else(|| from_dashed(word_after(&text, "instId:")?));
@@ -319,7 +321,8 @@ impl VenueAdapter for Okx {
         self.pairs.insert(instrument.symbol.clone(), instrument);
     }
 
-    /// The venue lists the trades below the id `after`, newest first.
+    /// Builds the REST path for a page of trades. Despite its name, OKX's `after` parameter selects the trades with
+    /// lower ids, newest first.
     fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
         let (product, after_id) = (dashed(symbol), from.id?.saturating_add(PAGE_SIZE as u64));
         Some(format!(

@@ -1,5 +1,5 @@
-//! Updates that other regions send to a feed: missing trades, evidence, and watermarks for use while it is
-//! disconnected.
+//! Updates that other regions send to a feed: missing trades, information about which trade ids exist, and watermarks
+//! for use while the feed is disconnected.
 
 use super::feed::Fact;
 use super::model::{Source, Symbol, Trade};
@@ -26,7 +26,7 @@ pub enum Update {
         source: Source,
         at_us: u64,
     },
-    /// A fact that another region obtained from the venue.
+    /// Information about which trade ids exist, which another region obtained from the venue.
     Evidence {
         source: Source,
         fact: Fact,

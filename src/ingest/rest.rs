@@ -33,20 +33,20 @@ const DEFAULT_PAUSE: Duration = Duration::from_secs(30);
 /// The maximum rate-limit pause, which equals Binance's longest ban.
 const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
 
-/// Recurring confirmations may use at most 1/N of a venue's request budget.
+/// Recurring checks for missed trades may use at most the venue's request budget divided by this value.
 const CONFIRMATION_BUDGET_DIVISOR: u32 = 2;
 
-/// The purpose of a request, most urgent first. A request waits while a more urgent one does.
+/// The purpose of a REST request, most urgent first. A request is not sent while a more urgent request is waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     Listing,
     GapRepair,
     Book,
-    /// The first confirmation of a pair's latest trades after subscribing.
+    /// The first check of a pair's latest trades after subscribing to the pair.
     Subscription,
-    /// A confirmation that a candle needs to be proven complete.
+    /// A check of a pair's latest trades that is needed to show that a finished candle lacks no trade.
     Candle,
-    /// The periodic confirmation of a quiet pair.
+    /// The periodic check that no trade of a quiet pair was missed.
     Refresh,
 }
 
@@ -55,11 +55,12 @@ pub enum Priority {
 pub struct RestLimits {
     /// Time between two requests about the same pair.
     pub per_pair: Duration,
-    /// Time per unit of weight, over all requests.
+    /// The time that one unit of request weight (the venue's measure of a request's cost) takes to replenish. All
+    /// requests share this limit.
     pub per_weight: Duration,
-    /// Weight that may be spent at once.
+    /// The total request weight, in the venue's rate-limit units, that may be used in one burst.
     pub burst: u32,
-    /// Returns the weight of a request by its path.
+    /// Returns how many of the venue's rate-limit units a request for the given path uses.
     pub weight: fn(&str) -> u32,
     /// Returns whether a body with status 200 reports a rate limit.
     pub is_throttled: fn(&[u8]) -> bool,
@@ -184,7 +185,8 @@ impl RestClient {
         self.pacing().last_error.clone()
     }
 
-    /// Waits until a request may be sent. The budget is taken only then, so that a more urgent request can overtake.
+    /// Waits until the rate limits allow a request. Nothing is reserved while waiting, so that a more urgent request
+    /// can overtake.
     async fn wait_for_turn(
         &self,
         priority: Priority,
@@ -198,7 +200,7 @@ impl RestClient {
             let pair_wait =
                 self.pacing().pairs.get(pair).map_or(Duration::ZERO, |at| *at - self.clock.boot());
             if !pair_wait.is_zero() {
-                head = None; // Other pairs need not wait for this one.
+                head = None; // Leave the queue, so that requests for other pairs do not wait for this pair's rate limit.
                 sleep(pair_wait).await;
             } else if head.is_none() {
                 head = Some(own.lock().await);
@@ -213,7 +215,8 @@ impl RestClient {
         }
     }
 
-    /// Takes the budget for a request, or returns how long to wait for it.
+    /// Charges a request to the rate limits and returns zero, or returns how long to wait if the limits do not allow it
+    /// yet.
     fn take_budget(&self, priority: Priority, pair: &str, weight: u32) -> Duration {
         let (now, mut pacing) = (self.clock.boot(), self.pacing());
         let is_recurring = priority >= Priority::Candle;

@@ -1,12 +1,14 @@
 //! Tracks the trade ids of one source to detect duplicates and gaps.
 //!
-//! An id above the expected one opens a gap of exactly the ids in between. Ids of an open gap fill it when they arrive;
-//! all others up to the highest id are duplicates. [`TradeSequence::assign_series`] first checks the id against the
-//! time.
+//! An id above the expected id opens a gap of exactly the ids in between. Ids of an open gap fill it when they arrive;
+//! all others up to the highest id are duplicates. [`TradeSequence::assign_series`] first compares a trade's id and
+//! time with the last trade's, to detect that the venue has restarted its numbering.
 //!
 //! Invariants:
-//!  1. Each id is accepted at most once.
-//!  2. Every id between the first and the highest is accepted, missing, given up or not issued.
+//!
+//! 1. Each id is accepted at most once.
+//! 2. Every id between the first and the highest is accepted, missing, given up as lost, or known to be unused by the
+//!    venue.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +24,7 @@ pub struct TradeSequence {
     /// The number of ids that could not be recovered. It is kept so that the reported share of missing trades is
     /// accurate.
     given_up: u64,
-    /// The first trade of the current id series, if this process knows that the venue has restarted its ids.
+    /// The first trade since the venue last restarted its trade numbering, if this process knows of a restart.
     series: Option<TradeMark>,
 }
 
@@ -38,10 +40,11 @@ impl Trade {
     }
 }
 
-/// The result of assigning a venue's trade to an id series.
+/// The result of determining a trade's id series. A new series begins each time the venue restarts its trade numbering.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SeriesAssignment {
-    /// The trade belongs to a known series, and its id has been converted to the stored id.
+    /// The trade continues a known numbering. Its id has been converted from the venue's id to the id under which it is
+    /// stored.
     Known(Trade),
     /// The trade is later than the newest trade but has no higher id, so the venue may have restarted its ids.
     Renumbered(Trade),
@@ -89,7 +92,8 @@ impl TradeSequence {
         sequence
     }
 
-    /// Finds the id series of a trade that has the venue's id, and converts that to the stored id.
+    /// Determines whether a trade is from before or after a restart of the venue's numbering, and converts the venue's
+    /// id to the id under which the trade is stored.
     pub fn assign_series(&self, trade: Trade) -> SeriesAssignment {
         let Some(last) = self.last.or(self.series) else { return SeriesAssignment::Known(trade) };
         let placed = series::in_series_of(last.id, trade.clone());
@@ -105,13 +109,14 @@ impl TradeSequence {
         }
     }
 
-    /// Returns whether an id belongs to a later series than the current one.
+    /// Returns whether a stored id is from after a restart of the venue's numbering that this sequence has not reached
+    /// yet.
     pub fn is_in_later_series(&self, id: u64) -> bool {
         self.last.or(self.series).is_some_and(|last| series::offset(id) > series::offset(last.id))
     }
 
-    /// Continues after the first trade of a later series; the ids before it do not count as missing. If no trade of an
-    /// earlier series was seen, the sequence starts with the next trade, like a new one.
+    /// Continues after `first`, the first trade since the venue restarted its numbering; the ids before it do not count
+    /// as missing. If no earlier trade was seen, the sequence starts with the next trade, like a new sequence.
     pub fn begin_series(&mut self, first: TradeMark) {
         self.last = self.last.filter(|last| last.at_us < first.at_us).map(|_| first);
         self.series = Some(first);
@@ -213,7 +218,7 @@ mod tests {
     }
 
     proptest! {
-        /// Precision and recall of gap detection are both one, whatever is dropped or repeated.
+        /// The detected gaps contain every dropped id and no other id, whichever trades are dropped or repeated.
         #[test]
         fn detected_gaps_are_the_dropped_ids(kept in prop::collection::vec(0u8..3, 2..80)) {
             let mut sequence = TradeSequence::default();

@@ -7,8 +7,8 @@
 use crate::model::Trade;
 use crate::sequence::TradeMark;
 
-/// The size of a series, larger than any venue's ids. Nine series stay below 2^53, above which most JSON readers lose
-/// digits.
+/// The number of stored ids reserved for each series, that is, for each restart of a venue's trade numbering. It
+/// exceeds any venue's ids. Nine series stay below 2^53, above which most JSON readers lose digits.
 pub const SERIES_SPAN: u64 = 1_000_000_000_000_000;
 
 /// Times of neighbouring ids may step back by this much, because venues stamp trades on several machines.
@@ -16,7 +16,7 @@ const TIME_JITTER_US: u64 = 1_000_000;
 /// The maximum distance between ids for which [`TIME_JITTER_US`] is tolerated.
 const NEIGHBOUR_IDS: u64 = 100_000;
 
-/// Returns the stored id that corresponds to venue id 0 in the series of `id`.
+/// Returns the amount that was added to the venue's trade id to form the stored id `id`.
 pub fn offset(id: u64) -> u64 {
     id - venue_id(id)
 }
@@ -26,14 +26,15 @@ pub fn venue_id(id: u64) -> u64 {
     id % SERIES_SPAN
 }
 
-/// Returns whether the trade with the lower id is so much later than the other that they cannot be in one series.
+/// Returns whether the trade with the lower id is so much later than the other trade that the venue must have restarted
+/// its numbering between them.
 pub fn is_out_of_order(a: TradeMark, b: TradeMark) -> bool {
     let (lower, higher) = if a.id <= b.id { (a, b) } else { (b, a) };
     let jitter_us = if higher.id - lower.id <= NEIGHBOUR_IDS { TIME_JITTER_US } else { 0 };
     lower.at_us > higher.at_us.saturating_add(jitter_us)
 }
 
-/// Gives a trade from the venue its stored id in the series of `known`.
+/// Converts a trade's id from the venue's id to a stored id, by adding the same offset that the stored id `known` has.
 pub fn in_series_of(known: u64, trade: Trade) -> Trade {
     match offset(trade.id) {
         0 => Trade { id: offset(known).saturating_add(trade.id), ..trade },

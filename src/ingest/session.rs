@@ -35,10 +35,10 @@ pub const READ_EVERY: Duration = Duration::from_millis(50);
 /// After a connection that lasted this long, the session reconnects without backoff.
 const STABLE_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
-/// A handle to a running feed: its latest report, and the channel for updates from other regions.
+/// A handle to a running feed: its latest status report, and the channel for updates from other regions.
 #[derive(Clone)]
 pub struct Feed {
-    /// Updated a few times a second.
+    /// The feed's current state and counters, updated a few times a second.
     pub report: watch::Receiver<Arc<FeedReport>>,
     pub updates: mpsc::Sender<RegionUpdate>,
 }
@@ -147,7 +147,8 @@ impl VenueSession {
                 }
             }
             for action in actions.drain(..) {
-                // Other actions are dropped; gap repair resumes with the next connection.
+                // While disconnected, only emit events and drop other actions. Requests for missing trades resume with
+                // the next connection.
                 if let IntakeAction::Emit(event) = action
                     && self.emit(event, stop).await.is_err()
                 {
@@ -167,7 +168,8 @@ impl VenueSession {
         let mut actions = Vec::new();
         self.intake.connected(self.connector.now(), &mut actions);
         loop {
-            // Emit all events even if the connection ends, because the sequences already count their trades as seen.
+            // Emit all events even if the connection ends: their trades are already recorded as seen, and would not be
+            // fetched again.
             let mut ended = None;
             for action in actions.drain(..) {
                 match action {

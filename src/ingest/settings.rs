@@ -13,8 +13,8 @@ pub struct VenueSettings {
     pub ws_url: String,
     pub rest_url: String,
     pub symbols: Vec<Symbol>,
-    /// Levels per side of Kraken's window and of Binance's deep snapshots. The other venues send
-    /// their whole book.
+    /// The number of order book levels per side to subscribe to at Kraken, and to request in Binance's deepest
+    /// snapshots. The other venues send their whole book.
     pub depth: u16,
     /// Whether to connect to the venue. If false, the feed receives only trades from other regions.
     pub connects: bool,

@@ -19,7 +19,7 @@ use super::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};
 use super::pace::Budget;
 use super::rest::{RestClient, RestError, RestResponse, requested_pause};
 
-/// Coinbase's snapshot of BTC-USD is the largest message, about 5 MB.
+/// The maximum size of a WebSocket message. The largest in practice is Coinbase's snapshot of BTC-USD, about 5 MB.
 const MESSAGE_MAX: usize = 64 << 20;
 
 /// The read buffer size: enough for a busy venue between two reads, but small because it is zeroed for each read.
@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that accepts no write for this long is considered dead.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the intake checks its deadlines, and thus how late they can fire.
+/// How often the connection's timeouts are checked. A timeout can therefore fire up to this much too late.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Why a connection ended.
@@ -98,7 +98,7 @@ pub struct Socket {
     pending_fetches: FuturesUnordered<BoxFuture<'static, (Fetch, Option<RestResponse>)>>,
 }
 
-/// An input for the intake.
+/// An input for the connection's state machine ([`Intake`]): a timer tick, a REST response or a WebSocket message.
 pub enum SocketEvent {
     Tick,
     Fetched(Fetch, Option<RestResponse>),

@@ -32,25 +32,28 @@ const WATERMARK_STEP_US: u64 = 500_000;
 #[derive(Debug)]
 pub struct Stream {
     pub source: Source,
-    /// The pair as last listed. Kept across connections, so reconnecting does not depend on REST.
+    /// The pair's precision and status from the venue's list of pairs. Kept across connections, so reconnecting does
+    /// not depend on REST.
     instrument: Option<Instrument>,
     /// Whether the pair is missing from the venue's latest list.
     absent: bool,
     /// Whether the venue has traded the pair at any time since this process started.
     was_traded: bool,
-    /// `None` for a channel that this connection does not carry.
+    /// The subscription to the pair's trades. Like `book_subscription`, it is `None` if this connection does not carry
+    /// that channel.
     trade_subscription: Option<Subscription>,
     book_subscription: Option<Subscription>,
     sequence: TradeSequence,
-    /// Whether the trade sequence is known to reach the start of the subscription, so that there is no undetected gap.
+    /// Whether a streamed trade or a REST check has shown the pair's latest trade id since subscribing. Until then,
+    /// trades from before the subscription could be missing without a detected gap.
     is_synced: bool,
     confirmation: Confirmation,
     /// The time up to which the venue has confirmed that there is no trade after the last known one.
     confirmed_to_us: u64,
     confirmation_order: u64,
-    /// The id that this subscription delivered last.
+    /// The id of the last trade that the current subscription delivered.
     last_streamed: Option<u64>,
-    /// The last id when the venue was last proven not to trade the pair.
+    /// The id of the pair's last trade before the venue most recently halted trading in the pair.
     halted_after: Option<u64>,
     renumbering: Option<Renumbering>,
     gaps: Vec<OpenGap>,
@@ -120,7 +123,8 @@ impl Stream {
             self.book.discard(now);
             self.resubscribe();
         } else if was_traded_now && !self.is_traded() {
-            // Only REST can show that the stream has delivered the last trades.
+            // Trading has stopped, so no later trade id can reveal a gap. A REST request must check that the final
+            // trades arrived.
             self.is_synced = false;
             self.confirmation.subscribed(now);
         } else if self.is_traded() && scales != self.scales() {
@@ -159,7 +163,8 @@ impl Stream {
         self.is_synced |= before.is_synced;
         (self.confirmation_order, self.halted_after) =
             (before.confirmation_order, before.halted_after);
-        // The ids that this connection has seen so far were not assigned to their series, so discard that state.
+        // This connection saw its trade ids without knowing about earlier restarts of the venue's numbering, so discard
+        // the state that is based on those ids.
         (self.confirmation, self.last_streamed, self.renumbering) =
             (Confirmation::default(), None, None);
         self.confirmation.subscribed(now);
@@ -217,7 +222,7 @@ impl Stream {
 
     fn emit_backfilled(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Actions) {
         if self.sequence.is_in_later_series(trade.id) {
-            return; // The trade is fetched once the start of its series is known.
+            return; // This trade follows a restart of the venue's numbering. It is fetched again once the first trade after the restart is known.
         }
         self.observe(now, &trade, out);
         self.report.backfilled += 1;
@@ -242,7 +247,7 @@ impl Stream {
         out.push(IntakeAction::Emit(FeedEvent::Evidence { source: self.source.clone(), fact }));
     }
 
-    /// Applies a fact that another region obtained from the venue.
+    /// Applies information about the pair's trade ids that another region obtained from the venue.
     pub fn on_fact(&mut self, now: BootTime, fact: Fact, out: &mut Actions) {
         match fact {
             Fact::Latest(latest) => self.on_region_confirmation(now, latest),
@@ -259,16 +264,16 @@ impl Stream {
         }
     }
 
-    /// Advances the watermark because another region has sent every trade up to `at_us`. Ignored while this connection
-    /// is synced.
+    /// Advances the watermark because another region has sent every trade up to `at_us`. Does nothing while this
+    /// region's own connection is up to date with the pair's trades.
     pub fn on_region_watermark(&mut self, now: BootTime, at_us: u64, out: &mut Actions) {
         if !self.is_synced {
             self.move_watermark_to(now, at_us, out);
         }
     }
 
-    /// Moves the watermark: to `stream_us`, the venue's time on this connection, or for a halted pair
-    /// to `listed_us`, when the venue last listed it as halted.
+    /// Advances the pair's watermark to `stream_us`, the latest venue time on this connection. If the venue has halted
+    /// the pair, uses `listed_us` instead, the time at which the venue's list last showed the halt.
     pub fn advance_watermark(
         &mut self,
         now: BootTime,

@@ -19,7 +19,8 @@ use super::model::{IdRange, Instrument, Level, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::series::venue_id;
 
-/// The number of trades requested to confirm a quiet pair, equal to the size of a venue's trade snapshot.
+/// The number of latest trades requested by REST to check a quiet pair for missed trades. It equals the size of a
+/// venue's trade snapshot.
 pub const LATEST_TRADES: usize = 50;
 
 pub trait VenueAdapter: Send + Sync + 'static {
@@ -54,7 +55,7 @@ pub trait VenueAdapter: Send + Sync + 'static {
     /// Returns the REST path that lists trades starting at `from`, or `None` if the venue does not support that cursor.
     fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String>;
 
-    /// Returns the REST path that lists a pair's last [`LATEST_TRADES`] trades.
+    /// Returns the REST path that lists a pair's last [`LATEST_TRADES_COUNT`] trades.
     fn latest_trades_path(&self, symbol: &Symbol) -> String;
 
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError>;
@@ -125,12 +126,14 @@ pub enum Paging {
     ByTime,
     /// A page has up to this many trades, starting at a given id.
     Forwards(u64),
-    /// A page has up to this many trades below a given id. Skipped ids make it reach further back, never further ahead.
+    /// A page has up to this many trades below a given id. If the venue skipped ids, the page includes older trades,
+    /// but never newer trades.
     Backwards(u64),
 }
 
 impl Paging {
-    /// Returns the range of `missing` to request next: the one that a page can show with both neighbours.
+    /// Returns the range of `missing` ids to request next: the lowest range when paging forwards or by time, and the
+    /// highest when paging backwards. One page can then show the trades on both sides of the range.
     pub fn next_range(self, missing: &IdSet) -> Option<IdRange> {
         match self {
             Self::ByTime | Self::Forwards(_) => missing.ranges().next(),
@@ -138,7 +141,8 @@ impl Paging {
         }
     }
 
-    /// Returns the cursor of the page with `ids`, which follow a trade at `since_us`.
+    /// Returns the cursor for requesting the page that contains `ids`. `since_us` is the time of the trade before those
+    /// ids.
     pub fn cursor(self, ids: IdRange, since_us: u64) -> TradeCursor {
         let (first, last) = (venue_id(ids.first), venue_id(ids.last));
         let id = match self {
@@ -148,7 +152,8 @@ impl Paging {
         TradeCursor { at_us: since_us, id: Some(id) }
     }
 
-    /// Returns the cursor of the page that ends with the venue's id `last`, or that begins at `since_us`.
+    /// Returns the cursor for requesting the page that ends with the venue's trade id `last`. For a venue that pages by
+    /// time, the page begins at `since_us` instead.
     pub fn cursor_up_to(self, last: u64, since_us: u64) -> TradeCursor {
         let page = match self {
             Self::ByTime => 1,
@@ -283,8 +288,8 @@ pub struct TradePage {
 }
 
 impl TradePage {
-    /// Parses each row separately, so that one bad row does not discard the others. A page of `full` rows may be
-    /// followed by another, which starts after the highest id.
+    /// Parses each row separately, so that one bad row does not discard the others. `full` is the venue's page size: a
+    /// page with that many rows may be followed by another page, which starts after the highest id.
     pub fn read<'a>(
         rows: &[&'a RawValue],
         full: usize,
@@ -310,8 +315,8 @@ impl TradePage {
         Self { trades, next, unreadable }
     }
 
-    /// Returns the ids between neighbouring rows, which the venue did not issue. The result is empty if a row was
-    /// unreadable, because that row could have any of them.
+    /// Returns the ids between consecutive trades of the page, which the venue never issued. The result is empty if a
+    /// row was unreadable, because that row could have any of those ids.
     pub fn skipped(&self) -> IdSet {
         let between = |two: &[Trade]| IdRange {
             first: two[0].id.saturating_add(1),
@@ -324,13 +329,14 @@ impl TradePage {
     pub fn extends_beyond(&self, ids: IdRange, paging: Paging) -> bool {
         match self.trades.last() {
             Some(last) => last.id > ids.last,
-            // An empty backwards page has no older trade either, so the venue's history begins after `ids`.
+            // When paging backwards, an empty page means that there is no older trade either, so the venue's history
+            // begins after `ids`.
             None => matches!(paging, Paging::Backwards(_)) && self.unreadable == 0,
         }
     }
 }
 
-/// Why a frame was quarantined.
+/// Why a venue's frame or REST response could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     #[error("not a json message")]

@@ -33,17 +33,19 @@ impl std::fmt::Display for AuditGap {
 pub struct AuditMatches {
     /// Matching entries, oldest first.
     pub entries: Vec<AuditEntry>,
-    /// Chain position before the oldest retained entry; see [`AuditPage`].
+    /// The sequence number and chain hash of the audit entry that precedes the oldest retained entry; see
+    /// [`AuditPage`].
     pub start: Position,
     /// Sequence number of the first entry searched.
     pub first: u64,
-    /// End of the chain that was searched.
+    /// The sequence number and chain hash of the last audit entry that was searched.
     pub end: Position,
     /// Ranges of entries that were unavailable.
     pub gaps: Vec<AuditGap>,
 }
 
-/// Returns the filter for a period. Refuses a reversed one, which would seem to have no entries.
+/// Returns an audit filter for a time period. Fails if the period ends before it starts, because an empty result would
+/// be misleading.
 pub fn period(since: Option<WallTime>, until: Option<WallTime>) -> Result<AuditFilter, Failure> {
     match since.zip(until) {
         Some((since, until)) if since > until => {

@@ -19,7 +19,7 @@ pub const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
 
 const CREDENTIALS_HINT: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
 
-/// Builds a client from the options, the environment and the context.
+/// Builds a client from the command-line options, environment variables and the saved context (`cryptorun context`).
 pub fn connect(args: &ClientArgs) -> Result<Client, Failure> {
     let (endpoints, tls) = credentials(args)?;
     Ok(Client::over_tls(endpoints, &tls)
@@ -27,7 +27,8 @@ pub fn connect(args: &ClientArgs) -> Result<Client, Failure> {
         .with_request(args.request.clone()))
 }
 
-/// Returns the endpoints and the certificate that the options, the environment and the context name.
+/// Returns the endpoints and TLS credentials given by the command-line options, environment variables and the saved
+/// context.
 pub fn credentials(args: &ClientArgs) -> Result<(Vec<String>, Arc<TlsStore>), Failure> {
     let args = &crate::contexts::resolve(args)?;
     let endpoints = endpoints(&args.endpoints)?;

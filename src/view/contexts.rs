@@ -1,7 +1,8 @@
 //! `cryptorun context`: named sets of endpoints and certificate files.
 //!
-//! A context is a file in the user's configuration folder, or a link to the one in a user bundle, so a renewed
-//! bundle takes effect at once.
+//! A context is a file in the user's configuration folder, or a symlink to the context file in a user bundle (the
+//! folder of credentials that `deploy render` writes for a user). With a symlink, a renewed bundle takes effect at
+//! once.
 
 use crate::args::ClientArgs;
 use crate::failure::{Failure, settings_failure};
@@ -10,7 +11,7 @@ use cryptorun_platform::settings::Reader;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
-/// The context's file in a user bundle.
+/// The name of the context file in a user bundle, the folder of credentials that `deploy render` writes for a user.
 pub const BUNDLE_FILE: &str = "context.yaml";
 pub const CURRENT: &str = "current-context";
 

@@ -327,7 +327,7 @@ pub fn promotion() -> Promotion {
     }
 }
 
-/// Returns P-3 after ben approved it.
+/// Returns the sample promotion P-3 after the user ben approved it.
 pub fn running() -> Promotion {
     let mut p = promotion();
     let why = Some("seen".to_owned());
@@ -337,7 +337,7 @@ pub fn running() -> Promotion {
     p
 }
 
-/// Returns P-3 after it completed.
+/// Returns the sample promotion P-3 after it completed.
 pub fn done() -> Promotion {
     let mut p = running();
     p.state = State::Ended(cryptorun_core::model::promotion::Outcome::Done);
@@ -390,7 +390,7 @@ pub fn problem(status: u16, kind: &str, detail: &str) -> Problem {
     }
 }
 
-/// A worker of us-east-1 that holds the scope and one of us-west-2 that follows.
+/// Returns the sessions of two workers: the scope's holder in us-east-1, and a replica in us-west-2.
 pub fn sessions() -> Vec<SessionStatus> {
     let session = |worker: &str, region: &str, holds: Vec<Extended>| SessionStatus {
         session: SessionKey { worker: worker.into(), boot: 1 },

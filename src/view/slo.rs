@@ -32,7 +32,7 @@ struct Observations {
     tables: Vec<ColdTable>,
     caches: Vec<WarmCache>,
     samples: Vec<SloSample>,
-    /// Regions that keep a scope but whose workers did not respond.
+    /// Regions that have a copy of a scope, but whose workers did not respond.
     unavailable: Vec<RegionName>,
 }
 
@@ -49,7 +49,8 @@ pub struct SloStatus {
     pub now_ppm: Option<u64>,
     /// The location of the worst value.
     pub at: Option<String>,
-    /// `None` if nothing is measured, or if the measured regions are healthy but others are unmeasured.
+    /// How the value compares with the objective's thresholds. `None` if nothing is measured, or if the measured
+    /// regions are healthy but other regions are unmeasured.
     pub level: Option<Level>,
     pub unmeasured: Vec<RegionName>,
     pub target: String,
@@ -69,7 +70,8 @@ pub async fn measure(client: &Client) -> Result<[SloStatus; 8], Failure> {
         query_members("/v1/cold/tables", None, client),
         query_members("/v1/slo", None, client),
     );
-    // A user whose grant covers one tier is refused the others, which are then not measured.
+    // A user who may read only one tier is refused access to the other tiers. Ignore those errors, and leave the
+    // affected objectives unmeasured.
     let unavailable = streams.iter().flat_map(|it| it.unavailable.keys()).cloned().collect();
     let (streams, caches, tables, samples) =
         (rows(streams), rows(caches), rows(tables), rows(samples));
@@ -125,7 +127,7 @@ fn evaluate(objective: Objective, observed: &Observations) -> SloStatus {
     }
 }
 
-/// Formats a recovery limit in seconds, minutes or hours, as the SLO table states it.
+/// Formats the time allowed for recovering from a breach of an objective, in seconds, minutes or hours.
 fn format_limit(span: Millis) -> String {
     match span.0 / 1000 {
         seconds @ ..=300 => format!("{seconds} s"),
@@ -148,7 +150,7 @@ impl SloStatus {
         self.now_ms.map(|now| Millis(now).to_string()).or(self.now_ppm.map(percent))
     }
 
-    /// Returns a cell with the level, or with the regions where the objective is not measured.
+    /// Returns a table cell that shows whether the objective is met, or names the regions where it is not measured.
     pub fn verdict(&self) -> Cell {
         match self.level {
             None if self.unmeasured.is_empty() => Cell::from("not measured"),
@@ -181,7 +183,8 @@ fn worst_gap_share(observed: &Observations) -> WorstValue {
         let count = |spans: &[IdSpan]| -> u64 {
             spans.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum()
         };
-        // Exclude lost trades: they have their own alert, and no action could restore this objective.
+        // Exclude permanently lost trades: they have their own alert, and counting them would leave this objective
+        // breached with no way to fix it.
         let missing = count(&it.missing).saturating_sub(count(&it.lost));
         let location = format!("{} in {}", it.symbol, it.region);
         (share(missing, it.trades.saturating_add(missing)), location)
@@ -239,8 +242,8 @@ fn worst_round_trip(observed: &Observations) -> WorstValue {
     links.max()
 }
 
-/// Returns the largest clock offset, net of measurement uncertainty. A node that disagrees with all others is named
-/// alone.
+/// Returns the largest clock offset between two nodes, minus the measurement uncertainty. If one node's clock disagrees
+/// with all others, only that node is given as the location.
 fn worst_clock_skew(observed: &Observations) -> WorstValue {
     let reports = || {
         observed.regions.iter().filter_map(|it| Some((&it.region, &it.report.as_ref()?.offsets)))

@@ -17,7 +17,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// The hint for errors about missing or unresponsive workers.
 pub const STATUS_HINT: &str = "see: cryptorun replication status";
 
-/// Clients of the workers that together keep all of a region's scopes.
+/// Clients for a set of one region's workers that together have a copy of each of the region's scopes.
 pub struct Workers {
     pub region: RegionName,
     pub all: Vec<Client>,
@@ -55,7 +55,8 @@ impl Workers {
     }
 }
 
-/// Reads cluster metadata that locates data. Falls back to a stale read, because workers serve data without a quorum.
+/// Reads cluster metadata, such as the list of workers, that is needed to find data. Falls back to a stale read,
+/// because workers serve data without a quorum.
 pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<T, Failure> {
     match tokio::time::timeout(QUORUM_TIMEOUT, client.get(path)).await {
         Ok(Err(Failure::Unreachable { .. })) | Err(_) => {
@@ -165,7 +166,7 @@ pub async fn query_members<T: DeserializeOwned>(
     Ok(responses)
 }
 
-/// Returns the regions that keep a scope and are not among `reached`.
+/// Returns the regions that should have a copy of a scope, but have no workers in `reached`.
 pub async fn regions_without_worker(
     reached: &[Workers],
     only: Option<&RegionName>,
@@ -185,7 +186,8 @@ pub async fn regions_without_worker(
 /// Selects a small set of workers that covers all scopes of each region. Among equals, prefers the most recently
 /// renewed session.
 fn covering_sessions(sessions: &[SessionStatus]) -> BTreeMap<&RegionName, Vec<&SessionStatus>> {
-    // Ignore hot scopes: they only select a feed, and every worker may list them.
+    // Ignore hot scopes when choosing workers: a hot scope only determines which feed is used, and every worker may
+    // list it.
     let data = |session: &SessionStatus| -> BTreeSet<ScopeId> {
         session.scopes.iter().filter(|scope| scope.tier != Tier::Hot).cloned().collect()
     };

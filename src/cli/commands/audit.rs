@@ -34,7 +34,7 @@ pub enum Verb {
     Export(export::Export),
     /// Prove that an entry is in the audit log; the proof can be checked offline
     Prove(prove::Prove),
-    /// Print the signed end of the audit log, to store elsewhere
+    /// Print a checkpoint (the audit log's latest hash, signed by a node) to store elsewhere
     Checkpoint,
 }
 

@@ -33,7 +33,7 @@ pub enum Verb {
     Verify(Verify),
     /// Check for missing files now and copy them from other regions
     Backfill(TableArgs),
-    /// Permanently remove files that no region has from their table
+    /// Permanently remove files from their table when no region has a copy of them
     MarkLost(MarkLost),
     /// Import trades from CSV or Parquet files; each trade is stored once
     Import(Box<import::Import>),
@@ -60,7 +60,7 @@ pub struct RegionArgs {
 pub struct TableArgs {
     #[command(flatten)]
     filter: RegionArgs,
-    /// Group of the scope
+    /// Scope group, such as global in cold/global
     #[arg(long, default_value = "global")]
     group: String,
 }
@@ -79,7 +79,7 @@ pub struct MarkLost {
     /// Files as `cold ls` prints them, such as date=2026-01-10/….parquet
     #[arg(required = true, value_name = "FILE")]
     files: Vec<String>,
-    /// Group of the scope
+    /// Scope group, such as global in cold/global
     #[arg(long, default_value = "global")]
     group: String,
     /// Do not ask for confirmation
@@ -87,7 +87,7 @@ pub struct MarkLost {
     yes: bool,
 }
 
-/// Asks the scope's holder to remove files from their table. It does so only if no region has the file.
+/// Asks the scope's holder to remove files from their table. The holder removes a file only if no region has a copy.
 async fn mark_lost(args: MarkLost, context: &mut Context) -> CommandResult {
     let count = args.files.len();
     if !args.yes && !context.screen.terminal.interactive {

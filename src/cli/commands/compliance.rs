@@ -21,7 +21,7 @@ struct ScopeCopy {
     scope: ScopeId,
     residency: RegionName,
     region: RegionName,
-    /// The worker that keeps the copy; `None` if no current session reports it.
+    /// The worker that keeps the copy; `None` if no connected worker reports the copy.
     worker: Option<String>,
     /// Whether the scope's residency allows a copy in this region.
     allowed: bool,
@@ -49,8 +49,8 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     Ok(if copies.iter().all(|copy| copy.allowed) { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// Lists the copies of a scope with a residency: those that workers in any region report, plus those last known in
-/// regions without such a worker.
+/// Lists the copies of a scope that is subject to data residency: the copies that workers report, plus the last known
+/// copy in each region where no worker reports one.
 fn copies(scope: &ScopeStatus, sessions: &[SessionStatus]) -> Vec<ScopeCopy> {
     let residency = scope.residency.as_ref().filter(|_| !scope.scope.is_application());
     let Some(residency) = residency else { return Vec::new() };

@@ -19,7 +19,7 @@ use std::path::Path;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Check settings files, each by itself and against each other
+    /// Check settings files individually and for consistency with each other
     Check(check::Check),
     /// Print the replicated configuration as an editable file
     Show,
@@ -68,7 +68,8 @@ async fn diff_file(file: &Path, host: &Host, context: &Context) -> Result<Vec<Ed
     if config.first_redacted_driver().is_none() {
         return Ok(edits);
     }
-    // Secrets are redacted here, so only the server can tell whether one changed.
+    // Let the server compute the differences: the CLI receives secrets redacted, so it cannot tell whether a secret
+    // changed.
     let edits: Vec<Edit> = context.client.ask("/v1/config/diff", &wanted).await?;
     Ok(edits.into_iter().map(|edit| edit.with_addresses_of(&wanted)).collect())
 }

@@ -1,7 +1,7 @@
-//! Chooses the copies that a read uses, so that reads survive the loss of a region.
+//! Chooses which region's copy of the data a command reads, so that reads survive the loss of a region.
 //!
 //! A frozen worker accepts connections and keeps its session for a while, so each worker is probed before it is read.
-//! A region that the user names is never replaced by another.
+//! If the user names a region, no other region is used.
 
 use crate::{Context, Failure};
 use cryptorun_core::model::scope::ScopeId;
@@ -18,11 +18,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a copy may take to respond before another is used. A new connection takes three round trips.
+/// How long to wait for the preferred worker before reading from another worker. A new connection takes three round
+/// trips.
 const PREFERRED_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a listing of all regions waits for each region's workers.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A route that every release serves from memory.
+/// The path that is requested to test whether a worker responds. Workers of every release serve it from memory.
 const PROBE_PATH: &str = "/v1/certs";
 
 /// The regions to list, split by whether their workers respond.
@@ -42,7 +43,8 @@ pub(crate) async fn connect_to_scope(
     let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", &context.client).await?;
     let scope = resolve_scope(requested, &sessions, &context.client).await?;
     let holds = |it: &SessionStatus| it.holds.iter().any(|lease| lease.scope == scope);
-    // Nodes of the first release report no scopes, so an empty list may include any scope.
+    // Nodes running the first release do not report a worker's scopes, so a worker with an empty list may have any
+    // scope.
     let keeps = |it: &SessionStatus| it.scopes.is_empty() || it.scopes.contains(&scope);
     let is_wanted = |it: &SessionStatus| region.as_ref().is_none_or(|only| it.region == *only);
     sessions.retain(|it| !it.barred && is_wanted(it) && (holds(it) || keeps(it)));
@@ -82,7 +84,8 @@ pub(crate) async fn one_region(
     Ok(all.swap_remove(chosen))
 }
 
-/// Returns the given region or all regions, and warns of those that are left out. Fails if none responds.
+/// Returns the workers of the given region or of all regions, and warns about regions that do not respond. Fails if no
+/// region responds.
 pub(crate) async fn each_region(
     region: Option<&RegionName>,
     context: &mut Context,
@@ -120,7 +123,7 @@ pub(crate) async fn responds(worker: &Client) -> bool {
     probe(&[worker.clone().within(PREFERRED_COPY_TIMEOUT)]).await.is_ok()
 }
 
-/// Succeeds if all of these workers respond. A refusal is a response.
+/// Succeeds if all of these workers respond. A worker that refuses the request counts as responding.
 async fn probe(workers: &[Client]) -> Result<(), Failure> {
     let one = async |worker: &Client| match worker.get::<IgnoredAny>(PROBE_PATH).await {
         Ok(_) | Err(Failure::Refused(_)) => Ok(()),
@@ -129,7 +132,8 @@ async fn probe(workers: &[Client]) -> Result<(), Failure> {
     try_join_all(workers.iter().map(one)).await.map(drop)
 }
 
-/// Returns the index of the first candidate that responds within [`PREFERRED_COPY_TIMEOUT`], or else of the quickest.
+/// Returns the index of the first group of workers, in list order, that responds within [`PREFERRED_COPY_TIMEOUT`]. If
+/// no group does, returns the index of the group that responds soonest.
 async fn first_responding(candidates: impl Iterator<Item = &[Client]>) -> Result<usize, Failure> {
     let numbered = candidates.enumerate().map(async |(at, workers)| (at, probe(workers).await));
     let mut probes: FuturesUnordered<_> = numbered.collect();

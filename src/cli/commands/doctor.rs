@@ -50,7 +50,7 @@ pub enum FindingLevel {
     Failure,
 }
 
-/// Creates the findings of one check about one subject.
+/// Builds the passing, warning or failing results of one `doctor` check of one file, process or address.
 pub struct FindingBuilder {
     check: &'static str,
     subject: String,

@@ -16,7 +16,7 @@ pub enum Verb {
     Tail(tail::Tail),
     /// Show the current best bid and ask of each symbol
     Quotes(quotes::Quotes),
-    /// Show the state of each venue's connections, and pairs that are set aside
+    /// Show the state of each venue's connections, and pairs that are set aside (not being streamed)
     Feeds(feeds::Feeds),
     /// List the pairs that each venue trades
     Pairs(pairs::Pairs),

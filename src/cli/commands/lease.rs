@@ -26,7 +26,7 @@ pub struct LeaseArgs {
 enum Verb {
     /// Run a program only while this region holds an application scope
     Run(wrapper::Run),
-    /// Hold or follow a lease, and tell local programs whether their region has it
+    /// Hold a lease or observe its holder, and tell local programs whether their region has the lease
     Agent(agent::Agent),
     #[command(hide = true)]
     Guard(guard::GuardArgs),
@@ -34,7 +34,7 @@ enum Verb {
     Exec(processes::ExecArgs),
 }
 
-/// Runs a `lease` command. `lease run` exits with its program's code.
+/// Runs a `lease` command. `lease run` exits with the exit code of the program that it ran.
 pub fn run(LeaseArgs { client, verb }: LeaseArgs) -> ExitCode {
     let ended = match verb {
         Verb::Exec(args) => Ok(processes::exec(&args)),

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 pub enum Verb {
     /// Show what merging the forks would change
     Plan(Plan),
-    /// Merge the forks: the current data gains the trades that it lacks
+    /// Merge the forks, adding their missing trades to the current data
     Apply(Apply),
     /// Show the result of each scope's last merge
     Report,

@@ -28,7 +28,7 @@ use clap::Subcommand;
 pub enum Verb {
     /// Show the holder of each scope, the age of each copy, and what to do next
     Status(status::Status),
-    /// Replay recorded reports and show the decisions for a past time window
+    /// Replay recorded health reports and show the failover decisions for a past time window
     Simulate(simulate::Simulate),
     /// Move a scope by switchover, failover or emergency promotion, as its state requires
     Failover(failover::Failover),

@@ -39,7 +39,7 @@ pub struct SourceArgs {
 }
 
 impl CopyArgs {
-    /// Returns a client of the worker, and the query parameter with the scope's group.
+    /// Returns a client for the selected worker, and the query parameter `group=…` that names the scope's group.
     pub async fn connect(
         &self,
         tier: Tier,
@@ -68,7 +68,7 @@ pub fn time_params<const N: usize>(times: [(&str, Option<WallTime>); N]) -> Stri
     times.into_iter().filter_map(|(name, at)| Some(format!("&{name}={}", at?))).collect()
 }
 
-/// Describes a response's origin in one line.
+/// Describes where a response's data came from and how current it is: region, fencing token, log position and age.
 pub fn origin_line(origin: &DataOrigin) -> String {
     let DataOrigin { region, authority, token, position, staleness, proven_to, watermark, .. } =
         origin;

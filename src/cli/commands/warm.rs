@@ -13,11 +13,11 @@ use cryptorun_view::workers::{STATUS_HINT, resolve_region, resolve_scope};
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Read candles, with the copy's position, staleness and authority
+    /// Read candles, and show how current the copy is and whether it is authoritative
     Get(get::Get),
     /// Rank symbols by their returns and other factors
     Scan(scan::Scan),
-    /// Compare every region's copy at the same position; exits 1 if they differ
+    /// Compare every region's copy at the same log position; exits 1 if they differ
     Digest(digest::Digest),
 }
 

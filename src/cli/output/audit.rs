@@ -15,7 +15,7 @@ use cryptorun_view::render::text::{format_measured_ms, format_time, list};
 use cryptorun_view::terminal::TerminalInfo;
 use std::fmt::Display;
 
-/// Renders a page of entries and the end of the chain.
+/// Renders a page of audit entries and the end of the audit log's hash chain.
 pub fn page(page: &AuditPage, terminal: &TerminalInfo) -> String {
     if page.entries.is_empty() {
         return format!("no entries here; the chain holds {}\n", page.end.seq);
@@ -33,7 +33,7 @@ fn entries<'e>(
     let mut table = Table::new(&["SEQ", "AT", "WHO", "ACTION", "SUBJECT"]).text_column("DETAIL");
     for entry in entries {
         let tone = if entry.action == "refused" { Tone::Warn } else { Tone::Plain };
-        // Evidence is too long for a table cell; `audit report` prints it in full.
+        // The detail of an "evidence" entry is too long for a table cell; `audit report` prints it in full.
         let detail = match entry.action == "evidence" {
             true => format!("{} conditions", parse_conditions(&entry.detail).count()),
             false => entry.detail.clone(),

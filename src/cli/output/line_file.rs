@@ -73,7 +73,7 @@ impl LineFileWriter {
     pub fn finish(mut self) -> Result<Hash, Failure> {
         let LineHashChain { lines, hash } = self.chain;
         self.write_line(&Trailer::End { lines, hash })?;
-        ensure_absent(&self.path)?; // The path may have been created in the meantime.
+        ensure_absent(&self.path)?; // Check again, because another process may have created the file since writing began.
         let named = match self.out.take() {
             None => Ok(()),
             Some(out) => out
@@ -103,7 +103,7 @@ impl Drop for LineFileWriter {
 
 fn ensure_absent(path: &Path) -> Result<(), Failure> {
     match path.symlink_metadata() {
-        Err(_) => Ok(()), // Any error other than "not found" recurs when the file is opened.
+        Err(_) => Ok(()), // Treat any error as "not found". Another kind of error will occur again, and be reported, when the file is opened.
         Ok(_) => Err(Failure::usage_hint(
             format!("{} already exists", path.display()),
             "choose another name; files are never overwritten",

@@ -76,8 +76,8 @@ impl Screen {
         }
     }
 
-    /// Registers the flag that is set once a change is committed. From then on, a failed write of a result falls back
-    /// to stderr.
+    /// Registers the flag that is set once the cluster has committed this command's change. After that, a result that
+    /// cannot be written to stdout goes to stderr.
     pub fn track_committed(&mut self, changed: Arc<AtomicBool>) {
         self.changed = changed;
     }
@@ -124,7 +124,7 @@ impl Screen {
         Ok(self.out.flush()?)
     }
 
-    /// Returns a CSV header, or nothing if the previous result had the same one.
+    /// Returns `header` unless the previous CSV result had the same header, in which case it returns an empty string.
     pub fn header_once(&mut self, header: String) -> String {
         let is_repeated = std::mem::replace(&mut self.header, header.clone()) == header;
         if is_repeated { String::new() } else { header }

@@ -24,7 +24,8 @@ use std::path::Path;
 /// Entries that the mock node scans per response; small enough to force paging.
 const SCAN_LIMIT: u64 = 5;
 
-/// Returns an entry of the log index `index`, made `ms` milliseconds after [`NOW`], that is not in a chain yet.
+/// Builds an audit entry for Raft log index `index`, dated `ms` milliseconds after [`NOW`]. `texts` are its action,
+/// subject and detail. Its sequence number and hash are left at zero.
 pub fn entry(index: u64, ms: u64, actor: &str, texts: [&str; 3]) -> AuditEntry {
     let [action, subject, detail] = texts.map(str::to_owned);
     let (at, actor) = (at(ms), actor.parse().unwrap());

@@ -28,8 +28,8 @@ const INTERACTIVE: TerminalInfo = TerminalInfo {
 
 type ReceivedReasons = Arc<Mutex<Vec<Option<String>>>>;
 
-/// Returns a cluster that serves P-3 as `before` until it receives an action such as an approval, and as `after` from
-/// then on. Also returns the reasons received.
+/// Returns a cluster that serves promotion P-3 as `before` until it receives an action such as an approval, and as
+/// `after` from then on. Also returns the list of reasons that were sent with the actions.
 fn promotion_cluster(before: Promotion, after: Promotion) -> (MockCluster, ReceivedReasons) {
     let reasons = ReceivedReasons::default();
     let (recorder, observer) = (reasons.clone(), reasons.clone());

@@ -378,7 +378,8 @@ async fn simulate_shows_each_moment_with_its_predicates() {
     ");
 }
 
-/// Returns a simulation with two requests under each policy, of which only the first matches between the policies.
+/// Returns a simulation result in which each of two policies requests two promotions. Only the first promotion is
+/// common to both policies.
 fn policy_comparison() -> Simulation {
     let recovered = |start_s| simulated_request(start_s, Afterwards::CameBack);
     let asks = vec![recovered(60), simulated_request(600, Afterwards::Moved)];

@@ -11,17 +11,19 @@ use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A list that the stream has not sent within this time is requested by REST.
+/// If the WebSocket has not delivered the venue's list of pairs within this time, the list is requested by REST.
 const STREAM_WAIT: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_secs(60);
-/// The poll interval while a pair is halted, because its watermark moves only when the list confirms the halt.
+/// How often the list of pairs is polled while the venue has halted a pair. Such a pair's watermark advances only when
+/// a new list shows that it is still halted.
 const POLL_HALTED_EVERY: Duration = Duration::from_secs(15);
 /// The delay before polling again after a failed request, or after a number that does not fit the known precision.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    /// Whether the stream has sent the list on this connection, and so keeps it current.
+    /// Whether this connection's WebSocket has delivered the list of pairs. If so, it also delivers changes, and no
+    /// polling is needed.
     streamed: bool,
     /// Pairs that the stream has listed on this connection.
     seen: BTreeSet<Symbol>,
@@ -41,7 +43,7 @@ impl Listing {
         self.next_poll = self.next_poll.min(now + RETRY_AFTER);
     }
 
-    /// Returns the venue time at which the list is known to have been current.
+    /// Returns the venue's time at which the list of pairs was last known to be up to date.
     pub(super) fn current_at(&self, stream_us: u64) -> u64 {
         if self.streamed { stream_us } else { self.polled_us }
     }
@@ -91,13 +93,14 @@ impl Intake {
         }
     }
 
-    /// Requests the list by REST if that is due.
+    /// Requests the venue's list of pairs by REST if a poll is due.
     pub(super) fn refresh_listing(&mut self, now: Now, out: &mut Actions) {
         let Listing { streamed, pending, next_poll, .. } = self.listing;
         if streamed || pending > 0 || now.boot < next_poll {
             return;
         }
-        // Kraken's REST describes one pair per request, so it only fills in unknown pairs.
+        // Kraken's REST API describes one pair per request, so for Kraken request only the pairs that are still
+        // unknown.
         let is_wanted =
             |stream: &Stream| !self.capabilities.streams_instruments || !stream.is_listing_known();
         let wanted = self.streams.iter().filter(|(_, stream)| is_wanted(stream));
@@ -118,7 +121,7 @@ impl Intake {
         at_us: u64,
     ) {
         self.listing.pending = self.listing.pending.saturating_sub(1);
-        // An empty list is a fault of the venue, not the end of all its pairs.
+        // Treat an empty list like a failed request, instead of concluding that all pairs were delisted.
         let Some(listed) = listed.filter(|listed| !listed.is_empty()) else {
             return self.listing.refresh_soon(now.boot);
         };

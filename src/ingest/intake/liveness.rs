@@ -1,7 +1,7 @@
 //! Distinguishes a quiet market from a connection that has stopped delivering data.
 //!
-//! Heartbeats only show that the socket is open. When market data stops, the intake requests a new snapshot and the
-//! latest trades; a stream that lacks either is stalled.
+//! Heartbeats only show that the socket is open. When market data stops, the intake requests a new book snapshot, and
+//! the latest trades by REST. If the stream does not deliver the snapshot, or has missed those trades, it is stalled.
 
 use super::{Actions, EndReason, Intake, Now};
 use crate::feed::ConnectionPhase;
@@ -14,17 +14,19 @@ use std::time::Duration;
 /// The time within which the stream must deliver data that REST already shows.
 const STREAM_LAG_MAX: Duration = Duration::from_secs(2);
 
-/// How long after market data a heartbeat's time may advance the watermark, since a stalled venue may still send
-/// heartbeats. It is shorter than the candles' allowed lateness, so no candle closes while trades are held back.
+/// A heartbeat's timestamp advances the watermark only if market data arrived at most this long ago, because a stalled
+/// venue may still send heartbeats. This is shorter than the time that candles wait for late trades, so no candle
+/// closes while the venue withholds trades.
 const HEARTBEAT_TIME_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// The number of consecutive stalls after which the venue counts as down, even if it accepts new connections.
 const STALLS_UNTIL_DOWN: u32 = 2;
-/// A stall is forgotten after this long, because a quiet market may not deliver the data that clears it.
+/// A stall of the stream is forgotten after this long. New market data also clears a stall, but a quiet market may
+/// deliver none.
 const STALL_EXPIRY: Duration = Duration::from_secs(60);
 
-/// Quiet pairs are confirmed in rounds: one pair per round, and one more for each so many pairs. The REST client
-/// bounds the rate over all connections.
+/// The interval between rounds of REST checks for missed trades of quiet pairs. Each round checks one pair, plus one
+/// for every [`PAIRS_PER_CONFIRMATION`] pairs on the connection. The REST client limits the rate over all connections.
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 const PAIRS_PER_CONFIRMATION: usize = 30;
 
@@ -37,7 +39,7 @@ pub(super) struct Liveness {
     /// When a snapshot was last requested to probe the stream.
     probed_at: BootTime,
     next_confirmation: BootTime,
-    /// The venue's time in its last confirmation.
+    /// The venue's time in the last REST response that listed a pair's latest trades.
     confirmed_us: u64,
     /// Since when REST has shown data that the stream has not delivered.
     behind_since: Option<BootTime>,
@@ -57,7 +59,8 @@ impl Liveness {
         self.behind_since = self.behind_since.or(Some(now));
     }
 
-    /// Returns whether the stream is assumed to deliver what the venue publishes.
+    /// Returns whether the stream has had no recent stall, and so is assumed to deliver everything that the venue
+    /// publishes.
     pub(super) fn is_trusted(&self, now: BootTime) -> bool {
         self.recent_stalls(now) == 0
     }
@@ -95,7 +98,8 @@ impl Intake {
         (self.liveness.stalls, self.liveness.behind_since) = (0, None);
     }
 
-    /// Returns whether a heartbeat's time shows that no earlier trade is outstanding.
+    /// Returns whether all trades before a heartbeat's timestamp can be assumed to have arrived: market data is
+    /// flowing, or the venue is in maintenance.
     pub(super) fn can_trust_heartbeat_time(&self, now: Now) -> bool {
         let has_data =
             self.liveness.data_at.is_some_and(|at| now.boot - at <= HEARTBEAT_TIME_VALID_FOR);
@@ -117,7 +121,8 @@ impl Intake {
         self.counts.maintenance = halted;
     }
 
-    /// Returns a reason to end the connection if it is dead or stalled; probes it if it is quiet.
+    /// Returns a reason to end the connection if it is dead or stalled. If it is merely quiet, requests a book snapshot
+    /// to test it.
     pub(super) fn check_liveness(&mut self, now: Now) -> Option<EndReason> {
         let (now, liveness) = (now.boot, &mut self.liveness);
         if self.phase != ConnectionPhase::Live {
@@ -146,8 +151,8 @@ impl Intake {
         None
     }
 
-    /// Requests the latest trades of quiet pairs by REST. New subscriptions are confirmed at once; other pairs take
-    /// turns.
+    /// Requests the latest trades of quiet pairs by REST, to check that none was missed. Newly subscribed pairs are
+    /// checked at once; other pairs take turns.
     pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Actions) {
         if self.phase != ConnectionPhase::Live || self.counts.maintenance.is_some() {
             return;

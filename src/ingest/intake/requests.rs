@@ -9,10 +9,11 @@ use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
-/// Binance disconnects a client that sends more than five messages a second, and Kraken's limit is not published.
+/// The maximum number of subscription messages sent at once. Binance disconnects a client that sends more than five
+/// messages a second, and Kraken's limit is not published.
 const MESSAGES_PER_BATCH: usize = 4;
-/// The pause between batches. It counts from the venue's response, because two batches that are sent this far apart
-/// arrive together if the first is delayed.
+/// The pause between batches of subscription messages. It starts at the venue's response and not at sending, because a
+/// delayed batch could otherwise arrive together with the next batch.
 const BATCH_EVERY: Duration = Duration::from_millis(1_100);
 /// The time after which the next batch is sent even if the venue has not responded.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(2_200);
@@ -72,13 +73,14 @@ impl Intake {
             if out.len() > before {
                 self.phase = ConnectionPhase::Subscribing;
             } else if self.streams.values().all(Stream::is_listing_known) {
-                self.phase = ConnectionPhase::Live; // The venue trades none of the pairs now.
+                self.phase = ConnectionPhase::Live; // There is nothing to subscribe to, because the venue trades none of the pairs now.
             }
         }
     }
 
-    /// Returns the pairs for the next unsubscribe request and the next subscribe request, and marks them as sent. Pairs
-    /// that allow the largest request go first. At most `messages` requests are needed.
+    /// Returns the pairs for the next unsubscribe request and the next subscribe request, and marks their requests as
+    /// sent. Pairs with the highest limit on request size go first. `messages` is how many more messages fit in the
+    /// current batch.
     fn take_due(
         &mut self,
         now: Now,

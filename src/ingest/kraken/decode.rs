@@ -250,7 +250,8 @@ fn decode_response(
         let symbol = envelope.symbol.as_deref().and_then(|text| text.parse().ok());
         let reason = envelope.error.as_deref().unwrap_or("no reason given");
         out.push(match (method, reason, channel) {
-            // In both cases the subscription is already in the requested state.
+            // A failed unsubscribe, like "Already subscribed" below, means that the subscription is already in the
+            // requested state.
             ("unsubscribe", ..) => VenueEvent::Ignored,
             (_, "Already subscribed", Some(channel)) => VenueEvent::Subscribed { channel, symbol },
             _ => {

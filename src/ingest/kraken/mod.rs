@@ -85,7 +85,7 @@ fn pair_status(status: Option<&str>) -> PairStatus {
         None | Some("online") => PairStatus::Trading,
         Some("delisted") => PairStatus::Delisted,
         Some("maintenance" | "work_in_progress") => PairStatus::Suspended,
-        // `cancel_only`, `post_only`, `limit_only` and `reduce_only`.
+        // The remaining statuses restrict order types: `cancel_only`, `post_only`, `limit_only` and `reduce_only`.
         Some(_) => PairStatus::Restricted,
     }
 }
@@ -119,7 +119,8 @@ impl VenueAdapter for Kraken {
             // The venue sends a message every second: a heartbeat if there is no data.
             silence_max: Duration::from_secs(10),
             quiet_max: Duration::from_secs(10),
-            // 150 attempts in 10 min get an IP address banned, also from REST. These limits allow 120 + 10.
+            // Kraken bans an IP address, from REST too, after 150 connection attempts in 10 minutes. These limits allow
+            // at most 130: a burst of 10, plus one every 5 s.
             connect_every: Duration::from_secs(5),
             connect_burst: 10,
             // The `Trades` endpoint is rate-limited per IP address and pair.

@@ -50,7 +50,8 @@ pub(super) fn instrument_path(symbol: &Symbol) -> String {
     format!("/0/public/AssetPairs?pair={}{class}", rest_name(symbol))
 }
 
-/// Returns whether the base is a tokenized share, such as `AAPLx`. REST lists those only if their class is requested.
+/// Returns whether the pair's base asset is a tokenized share, such as `AAPLx`. REST lists such pairs only if their
+/// asset class is requested.
 fn is_tokenized(symbol: &Symbol) -> bool {
     symbol.base().strip_suffix('x').is_some_and(|ticker| {
         !ticker.is_empty() && !ticker.bytes().any(|byte| byte.is_ascii_lowercase())
@@ -75,7 +76,7 @@ struct RestEnvelope<'a> {
     result: Option<BTreeMap<String, &'a RawValue>>,
 }
 
-/// `[price, volume, time, b|s, m|l, misc, trade_id]`
+/// One trade as REST lists it: `[price, volume, time, side (b or s), order type (m or l), misc, trade_id]`.
 #[derive(Deserialize)]
 struct Row<'a>(
     #[serde(borrow)] Cow<'a, str>,

@@ -1,5 +1,6 @@
 //! Maintains a pair's order book: loads a snapshot, verifies every update, and reloads the book when it becomes
-//! invalid. A book that keeps failing is set aside; the pair's trades continue.
+//! invalid. A book that keeps failing is set aside, which means unsubscribed and retried later; the pair's trades
+//! continue.
 
 use super::Stream;
 use crate::book::Book;
@@ -26,10 +27,11 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_RETRY: Duration = Duration::from_secs(1);
 const FETCH_RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// The depth of the first REST snapshot. It has the lowest request weight, and covers a thin book completely.
+/// The number of levels per side in the first REST snapshot. This depth uses the least of the venue's rate limit, and
+/// is enough for a book with few orders.
 const SHALLOW_LEVELS: usize = 100;
 
-/// A book that becomes invalid more often than this within [`STABLE_AFTER`] is set aside.
+/// If a book becomes invalid more often than this within [`STABLE_AFTER`], it is unsubscribed and retried later.
 const FAILURES_MAX: usize = 6;
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
@@ -39,10 +41,11 @@ pub const UNVERIFIED_WINDOW: Duration = Duration::from_secs(300);
 /// Where a book's snapshots come from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SnapshotSource {
-    /// The stream sends one for each subscription.
+    /// The WebSocket stream sends a snapshot after each subscription.
     #[default]
     Stream,
-    /// REST, with up to `deep_levels` per side once a shallow snapshot has needed a refill.
+    /// Snapshots are fetched by REST. They have few levels at first, and `deep_levels` per side once the book has run
+    /// short of levels.
     Rest { deep_levels: usize },
 }
 
@@ -91,7 +94,7 @@ pub(super) struct VerifiedBook {
     may_overlap_snapshot: bool,
     buffered_updates: VecDeque<BookMessage>,
     pub(super) last_quote: Option<Quote>,
-    /// Since when the book has been unverified. `unverified_spans` holds the earlier such periods.
+    /// Since when the book has not been valid. `unverified_spans` holds the earlier periods in which it was not valid.
     unverified_since: Option<BootTime>,
     unverified_spans: VecDeque<(BootTime, BootTime)>,
     crossed_since: Option<BootTime>,
@@ -109,7 +112,8 @@ impl VerifiedBook {
         self.buffered_updates.clear();
     }
 
-    /// Withholds quotes until the next snapshot. An open gap stays open until then.
+    /// Stops quoting from the book until the next snapshot. A gap that was already reported for the book stays open
+    /// until then.
     pub(super) fn discard(&mut self, now: BootTime) {
         if self.state == State::Valid {
             self.invalidate(now, State::Discarded);
@@ -129,8 +133,8 @@ impl VerifiedBook {
         }
     }
 
-    /// Schedules a REST snapshot if the venue needs one. Updates arrive from now on, so they can be applied on top of
-    /// it.
+    /// Handles an acknowledged subscription by scheduling a REST snapshot, if the venue needs one. Updates arrive from
+    /// now on, so they can be applied on top of that snapshot.
     pub(super) fn subscribed(&mut self, now: BootTime) {
         if self.source != SnapshotSource::Stream {
             self.snapshot = Snapshot::Due { at: now };
@@ -139,7 +143,8 @@ impl VerifiedBook {
 
     pub(super) fn take_over(&mut self, now: BootTime, before: Self) {
         self.last_quote = self.last_quote.or(before.last_quote);
-        // Keep the old book's history: readers were served by it while this book was loading.
+        // Keep the old connection's record of when its book was invalid, because readers used that book while the new
+        // book was loading.
         self.unverified_spans = before.unverified_spans;
         match (self.unverified_since, before.unverified_since) {
             (Some(own), before) => self.unverified_since = before.or(Some(own)),
@@ -225,7 +230,7 @@ impl Stream {
     ) {
         let is_subscribed = self.is_subscribed(Channel::Book);
         if !is_subscribed && self.requested_since(Channel::Book).is_none() {
-            return; // The message was in flight when the book was set aside.
+            return; // The book is no longer subscribed; this message was already in flight.
         }
         let book = &mut self.book;
         if message.snapshot {
@@ -274,7 +279,8 @@ impl Stream {
         }
         book.unverified_spans.extend(book.unverified_since.take().map(|since| (since, now)));
         book.unverified_spans.retain(|(_, to)| now - *to <= UNVERIFIED_WINDOW);
-        // Clear only the reason. The failure count is reset once the book has been stable for a while.
+        // The book works again, so clear the reason why it was set aside. Its failure count is reset only once the book
+        // has stayed valid for a while.
         self.book_subscription
             .iter_mut()
             .for_each(|subscription| subscription.set_aside_reason = None);
@@ -302,7 +308,8 @@ impl Stream {
         };
         let last = snapshot.update_range.map(|range| range.last);
         let is_ahead = book.is_valid() && last > book.last_update_id;
-        // A snapshot older than the buffered updates cannot be caught up, so keep the current book and retry.
+        // If the snapshot predates the oldest buffered update, the updates in between are unavailable. Keep the current
+        // book and request another snapshot.
         let oldest = book.buffered_updates.front().and_then(|it| it.update_range);
         let oldest = oldest.map(|it| it.after).or(book.last_update_id);
         if book.is_valid() && last < oldest {
@@ -316,10 +323,11 @@ impl Stream {
         is_ahead
     }
 
-    /// Marks the book as invalid, which withholds its quote, and requests a new snapshot or sets the book aside.
+    /// Marks the book as invalid, which withholds its quote. Then requests a new snapshot or, after repeated failures,
+    /// unsubscribes from the book for a while.
     pub fn invalidate_book(&mut self, now: BootTime, cause: BookGap, out: &mut Actions) {
         self.report.resyncs += 1;
-        // If the book is already invalid, the same gap stays open.
+        // Report a new gap only if the book is not already invalid.
         if self.book.broken_since().is_none() {
             self.book.invalidate(now, State::Broken { since: now, cause });
             self.report.gaps += 1;
@@ -366,7 +374,8 @@ impl Stream {
         self.book.is_valid()
     }
 
-    /// Returns when an overdue stream snapshot was requested, unless the book's subscription has already failed before.
+    /// If the stream has not sent a requested snapshot in time, returns when it was requested. Returns `None` if the
+    /// book's subscription has already failed before.
     pub fn snapshot_overdue_since(&self, now: BootTime) -> Option<BootTime> {
         let is_sound = self.book_subscription.as_ref().is_some_and(|it| it.failures == 0);
         self.overdue_snapshot(now).filter(|_| is_sound)
@@ -378,13 +387,15 @@ impl Stream {
         (is_owed && now - since >= SNAPSHOT_TIMEOUT).then_some(since)
     }
 
-    /// Runs the book's periodic checks for an overdue snapshot, a crossed book and a due refill.
+    /// Runs the book's periodic checks: whether a snapshot is overdue, whether the best bid has stayed at or above the
+    /// best ask, and whether too few levels are left.
     pub fn check_book(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Actions) {
         if !self.is_traded() {
             return;
         }
         if self.is_subscribed(Channel::Book) && self.overdue_snapshot(now).is_some() {
-            // Snapshot timeouts are too slow to exceed `FAILURES_MAX`, so set the book aside if it is already invalid.
+            // Snapshot timeouts are too far apart to ever exceed `FAILURES_MAX`. If the book is already invalid, record
+            // a failure, which makes `invalidate_book` unsubscribe from it for a while.
             if let (Some(_), Some(subscription)) =
                 (self.book.broken_since(), &mut self.book_subscription)
             {

@@ -1,7 +1,7 @@
-//! Confirms by REST that a pair has had no trade after the last one seen.
+//! Confirmations: REST requests that check that a pair has had no trade after the last trade seen.
 //!
-//! A stream proves a span complete only with the next trade id. Heartbeats and frames of other pairs or channels prove
-//! nothing about this pair's trades, so every quiet pair is confirmed separately.
+//! On the stream, only a pair's next trade id shows whether trades were missed. Heartbeats and frames of other pairs or
+//! channels say nothing about this pair's trades, so every quiet pair is confirmed separately.
 
 use super::Stream;
 use crate::feed::{Fact, Latest, Via};
@@ -14,12 +14,13 @@ use cryptorun_platform::clock::BootTime;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// A pair is confirmed this often while its watermark stands still, or while its stream is behind REST.
+/// How often a pair's latest trades are requested by REST while its watermark does not advance, or while its stream is
+/// behind REST.
 const CONFIRM_AFTER: Duration = Duration::from_secs(4);
-/// Any other quiet pair is confirmed this often, as far as the venue's request budget allows.
+/// How often a quiet pair's latest trades are normally requested by REST, as far as the venue's rate limit allows.
 pub const REFRESH_AFTER: Duration = Duration::from_secs(10);
-/// Pairs last proven within the same period of this length are equally urgent, and are confirmed in this region's
-/// random order.
+/// Pairs are ordered for REST checks by when they were last known to lack no trade, rounded down to this interval. Ties
+/// are broken in an order that each region chooses at random.
 const URGENCY_BUCKET_NS: u64 = 30_000_000_000;
 /// How far the REST trade list may lag behind the stream.
 const LISTING_LAG: Duration = Duration::from_secs(2);
@@ -29,9 +30,10 @@ const DATE_STEP_US: u64 = 1_000_000;
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// The number of failed requests after which a delisted pair is assumed to have no further trades.
 const HALTED_ATTEMPTS: u32 = 3;
-/// The minimum step by which a halted pair's proof is extended.
+/// While the venue has halted a pair, the absence of trades is reported in steps of at least this length.
 const HALTED_STEP_US: u64 = 5_000_000;
-/// Venues list at least this much history, so an empty list contradicts a known trade that is more recent.
+/// Venues list a pair's trades for at least this long. An empty list is therefore out of date if a more recent trade is
+/// known.
 const HISTORY_MIN_US: u64 = 24 * 3_600_000_000;
 /// The wait between resubscriptions of a subscription that stays silent; doubled each time.
 const RENEW_FIRST: Duration = Duration::from_secs(15);
@@ -40,11 +42,12 @@ const MINUTE_US: u64 = 60_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {
-    /// When a confirmation is due, unless the watermark advances first.
+    /// When the pair's latest trades should next be requested by REST. This is postponed whenever the watermark
+    /// advances.
     due: BootTime,
     /// No request is made before this time.
     not_before: BootTime,
-    /// When a streamed trade or a confirmation last proved the pair complete.
+    /// When a streamed trade or a REST check last showed which trade is the pair's latest.
     proven_at: BootTime,
     /// `Some` while a request is in flight; the flag tells whether the pair was subscribed when it was made.
     requested: Option<bool>,
@@ -59,7 +62,7 @@ pub(super) struct Confirmation {
     next_renewal: BootTime,
 }
 
-/// The stream's state according to a confirmation.
+/// Whether the stream is up to date, judging by the latest trades that REST lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConfirmationResult {
     /// The stream has delivered every trade that the venue lists.
@@ -70,8 +73,8 @@ pub enum ConfirmationResult {
 }
 
 impl Confirmation {
-    /// Delays the first confirmation: a busy pair syncs with its first trade, and REST needs time to list the trades
-    /// from before the subscription.
+    /// Delays the first REST check after subscribing. A busy pair needs no check, because its first trade reveals any
+    /// gap, and REST needs time to list the trades from before the subscription.
     pub(super) fn subscribed(&mut self, now: BootTime) {
         self.due = now + LISTING_LAG;
         self.not_before = self.not_before.max(self.due);
@@ -88,12 +91,13 @@ impl Confirmation {
 }
 
 impl Stream {
-    /// Sets the pair's rank among pairs whose confirmations are equally urgent.
+    /// Sets the tie-breaker that orders this pair among pairs whose REST checks for missed trades are equally urgent.
     pub fn set_confirmation_order(&mut self, order: u64) {
         self.confirmation_order = order;
     }
 
-    /// Returns the priority and sort key of the pair's confirmation, if one is due at the venue's time `venue_us`.
+    /// Returns the priority and sort key of the pair's next REST check for missed trades, if a check is due at the
+    /// venue's time `venue_us`.
     pub fn confirmation_due(
         &self,
         now: BootTime,
@@ -124,19 +128,21 @@ impl Stream {
             () if is_idle || now - proven_at >= refresh_after => Priority::Refresh,
             () => return None,
         };
-        // On an idle connection, the most recently traded pair is the most likely to expose a stall.
+        // On an idle connection, check the most recently traded pair first, because it is the most likely to reveal
+        // that the stream has stalled.
         let idle = (is_idle && priority != Priority::Candle).then_some((due, Reverse(last_us)));
         let bucket = proven_at.0 / URGENCY_BUCKET_NS;
         Some((priority, (idle.is_none(), idle, bucket, self.confirmation_order)))
     }
 
-    /// Returns whether the subscription is waiting for its first confirmation.
+    /// Returns whether the pair is subscribed, but has had neither a streamed trade nor a REST check of its latest
+    /// trades yet.
     pub fn is_unconfirmed(&self) -> bool {
         let Confirmation { streamed_to, failures, .. } = self.confirmation;
         self.is_subscribed(Channel::Trade) && streamed_to.is_none() && failures == 0
     }
 
-    /// Returns whether a confirmation is under way.
+    /// Returns whether a REST request for the pair's latest trades is in flight.
     pub fn is_confirming(&self) -> bool {
         self.confirmation.requested.is_some()
     }
@@ -161,8 +167,8 @@ impl Stream {
         out.push(IntakeAction::fetch(&self.source.symbol, FetchKind::LatestTrades, path, priority));
     }
 
-    /// Handles the venue's latest trades as of `at_us`. If the stream is `trusted`, the pair is then synced, and its
-    /// watermark follows the stream's time.
+    /// Handles a REST response that lists the pair's latest trades as of `at_us`, and emits those that were missed. If
+    /// the stream has had no recent stall (`trusted`), the pair's watermark follows the stream's time from then on.
     pub fn on_latest_trades(
         &mut self,
         now: BootTime,
@@ -219,7 +225,7 @@ impl Stream {
         (*not_before, *requested, *failures) = (*due, None, failures.saturating_add(1));
     }
 
-    /// Applies another region's confirmation, which saves this region a request.
+    /// Applies another region's REST check of the pair's latest trade, which saves this region a request.
     pub(super) fn on_region_confirmation(&mut self, now: BootTime, latest: Latest) {
         if latest.last_id == self.sequence.last().map(|last| last.id)
             && latest.to_us > self.confirmed_to_us
@@ -228,7 +234,8 @@ impl Stream {
         }
     }
 
-    /// Extends the proof of a pair that the venue did not trade at `to_us`, once its last trades are known.
+    /// Reports that a halted pair has had no further trades up to `to_us`. Does nothing until the pair's final trades
+    /// are known.
     pub(super) fn prove_halted(&mut self, to_us: u64, out: &mut Actions) {
         let is_known = !(self.is_suspended() && self.lacks_final_proof());
         if is_known && to_us >= self.confirmed_to_us.saturating_add(HALTED_STEP_US) {
@@ -237,7 +244,7 @@ impl Stream {
         }
     }
 
-    /// Emits evidence that no trade before `to_us` is newer than the last one seen.
+    /// Emits an event that states that the last trade seen is the pair's latest trade before `to_us`.
     fn confirm_up_to(&mut self, to_us: u64, out: &mut Actions) {
         if to_us > self.confirmed_to_us {
             self.confirmed_to_us = to_us;

@@ -16,10 +16,11 @@ use std::time::Duration;
 /// keeps candles from closing.
 const GAP_HOLDS_WATERMARK: Duration = Duration::from_secs(60);
 
-/// Ids count as not issued once this many responses list their neighbours consecutively. One response is not enough,
-/// because the venue may fill in its list out of order.
+/// Missing ids are considered unused by the venue once this many REST responses list the trades before and after them
+/// with nothing in between. One response is not enough, because the venue may fill in its list out of order.
 const RESPONSES_UNTIL_NOT_ISSUED: u32 = 3;
-/// Ids count as lost once this many responses reach beyond them without listing both neighbours.
+/// Missing trades are given up as lost once this many REST responses list later trades, but not the trades on both
+/// sides of the gap.
 const RESPONSES_UNTIL_LOST: u32 = 5;
 
 /// The wait between repair attempts; doubled each time, up to the maximum.
@@ -75,7 +76,8 @@ impl Stream {
         out.push(IntakeAction::Emit(FeedEvent::GapOpened { source, gap }));
     }
 
-    /// Requests the gap that has been due for longest, one request at a time.
+    /// Requests the missing trades of the gap whose retry has been due for longest. Only one request is in flight at a
+    /// time.
     pub fn repair(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Actions) {
         if self.page_request.is_some() || self.instrument.is_none() {
             return;
@@ -109,8 +111,8 @@ impl Stream {
         out.push(IntakeAction::fetch(symbol, FetchKind::Trades, path, Priority::GapRepair));
     }
 
-    /// Emits the missing trades in a page of the venue's history. The history may lag behind the stream, so ids count
-    /// as absent only once the page reaches beyond them.
+    /// Emits the missing trades that a page of the venue's history contains. The history may lag behind the stream, so
+    /// an id counts as absent from the history only if the page has a later trade.
     pub fn on_gap_page(
         &mut self,
         now: BootTime,
@@ -141,7 +143,8 @@ impl Stream {
             return self.repair(now, venue, out);
         }
         if !page.extends_beyond(request.ids, venue.capabilities().paging) {
-            // Follow the page's own cursor, because a full page of trades with equal times does not advance `since_us`.
+            // The page ends before the gap. Continue from the page's own cursor, because the gap's start time does not
+            // advance if all trades of a full page have the same time.
             match page.next.filter(|next| next.id.is_none() && *next > request.from) {
                 Some(from) => self.request_page(now, PageRequest { from, ..request }, venue, out),
                 None => gap.failed(now),

@@ -16,15 +16,17 @@ use crate::venue::{TradePage, VenueAdapter};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 
-/// A suspected restart is dismissed after this many REST responses that do not confirm it.
+/// A suspected restart of the venue's trade numbering is dismissed after this many REST responses that do not confirm
+/// it.
 const ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Renumbering {
     pub(super) since: BootTime,
-    /// The earliest known trade of the suspected series, with the venue's id.
+    /// The earliest known trade after the suspected restart of the numbering. Its id is the venue's id, without an
+    /// offset.
     earliest: TradeMark,
-    /// Whether the stream delivered `earliest` directly after the last trade of the old series.
+    /// Whether the stream delivered `earliest` directly after the last trade with the old numbering.
     is_adjacent: bool,
     pub(super) is_requested: bool,
     retry_at: BootTime,
@@ -33,7 +35,8 @@ pub(super) struct Renumbering {
 }
 
 impl Stream {
-    /// Gives a trade from the venue its stored id. Returns `None` if its series is not known yet.
+    /// Converts a trade's id from the venue's id to the id under which it is stored. Returns `None` if the venue seems
+    /// to have restarted its numbering and the restart is not confirmed yet.
     pub(super) fn assign_series(
         &mut self,
         now: BootTime,
@@ -61,7 +64,8 @@ impl Stream {
         }
     }
 
-    /// Requests the trades up to the earliest known trade of a suspected new series.
+    /// If the venue seems to have restarted its trade numbering, requests the page of trades that should contain the
+    /// first trade after the restart.
     pub(super) fn seek_series_start(
         &mut self,
         now: BootTime,
@@ -99,7 +103,8 @@ impl Stream {
         let (last_id, earliest) = (series::venue_id(last.id), suspicion.earliest);
         let is_old_listed =
             trades.iter().any(|it| it.id == last_id && !series::is_out_of_order(it.mark(), last));
-        // A venue that pages by time lists the rest of the old series first.
+        // A venue that pages by time first lists the remaining trades with the old numbering. Emit those that were
+        // missed.
         let is_old = |it: &&Trade| is_old_listed && it.id > last_id && it.at_us <= earliest.at_us;
         for trade in trades.iter().filter(is_old) {
             self.backfill(now, series::in_series_of(last.id, trade.clone()), Via::History, out);
@@ -107,7 +112,8 @@ impl Stream {
         let old_end = self.sequence.last().unwrap_or(last);
         let is_new = |it: &&Trade| it.id <= earliest.id && it.at_us > old_end.at_us;
         match trades.iter().find(is_new) {
-            // The new series may begin before this page, unless the page also shows the old series.
+            // The page shows no trade with the old numbering, so the restart may be earlier still. Keep searching
+            // backwards.
             Some(first) if first.id < earliest.id && !is_old_listed => {
                 (suspicion.earliest, suspicion.is_adjacent) = (first.mark(), false);
                 self.renumbering = Some(suspicion);
@@ -120,8 +126,8 @@ impl Stream {
                 self.begin_series(old_end, first.clone(), is_proven, out);
             }
             None if old_end != last => self.renumbering = Some(suspicion),
-            // The list may lag behind the stream, so retry. After the last attempt, a real restart is suspected again
-            // with the next trade.
+            // REST shows no restart of the numbering, but it may lag behind the stream, so retry. If the last attempt
+            // wrongly dismisses a restart, the next trade starts a new search.
             None if suspicion.absences + 1 < ATTEMPTS_MAX => {
                 suspicion.retry_at =
                     now + exponential_delay(REPAIR_WAIT, suspicion.absences, REPAIR_WAIT_MAX);
@@ -132,8 +138,8 @@ impl Stream {
         }
     }
 
-    /// Starts a new series with `first`. Unless the old series is proven to end at `old_end`, the id after that is
-    /// reported as lost.
+    /// Records that the venue restarted its numbering at the trade `first`. `is_proven` says that `old_end` was
+    /// certainly the last trade before the restart; otherwise the id after `old_end` is reported as lost.
     fn begin_series(
         &mut self,
         old_end: TradeMark,
@@ -157,7 +163,8 @@ impl Stream {
         self.emit_trade(first, Via::History, out);
     }
 
-    /// Continues after the first trade of a later series. The coverage repair takes over the old series' gaps.
+    /// Continues after `first`, the first trade since the venue restarted its numbering. Earlier gaps are closed here,
+    /// and left to the worker's background repair of stored data.
     pub(super) fn enter_series(&mut self, first: TradeMark, out: &mut Actions) {
         self.sequence.dismiss(IdRange { first: 0, last: first.id });
         self.close_filled_gaps(out);

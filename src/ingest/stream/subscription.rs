@@ -1,4 +1,4 @@
-//! A pair's subscription to one channel: requested, acknowledged, or set aside and retried.
+//! A pair's subscription to one channel. It is requested, acknowledged, or set aside after a failure and retried later.
 
 use super::Stream;
 use crate::venue::Channel;
@@ -6,19 +6,19 @@ use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
-/// The wait before a set-aside subscription is retried; doubled each time, up to the maximum.
+/// The wait before a failed subscription is retried; doubled each time, up to the maximum.
 const RETRY_FIRST: Duration = Duration::from_secs(15);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
     state: State,
-    /// How often the subscription was set aside since it last worked.
+    /// How often the subscription has failed and been put on hold since it last worked.
     pub(super) failures: u32,
     /// The reason why the subscription was set aside; cleared when it works again.
     pub(super) set_aside_reason: Option<String>,
-    /// The maximum number of pairs in its next request. Some venues reject a whole request for one bad pair, so a
-    /// failed request is halved until that pair is alone.
+    /// The maximum number of pairs in the next request that includes this pair. Some venues reject a whole request for
+    /// one bad pair, so a failed request is halved until the bad pair is alone.
     request_max: Option<usize>,
     /// The number of pairs in the last request for this subscription.
     last_request_size: usize,
@@ -70,7 +70,7 @@ impl Subscription {
         (self.state, self.is_unanswered) = (State::Due, false);
     }
 
-    /// Schedules a resubscription, without waiting for a backoff to end.
+    /// Schedules a resubscription at once, even if the subscription is waiting to be retried after a failure.
     pub(super) fn renew(&mut self) {
         self.state = match self.state {
             State::Due | State::SetAside { subscribed: false, .. } => State::Due,
@@ -171,13 +171,14 @@ impl Stream {
     pub fn acknowledged(&mut self, now: BootTime, channel: Channel) {
         let is_late = self.subscription(channel).is_some_and(|it| it.is_unanswered);
         if self.requested_since(channel).is_none() && !is_late {
-            return; // Coinbase repeats all subscriptions in each response.
+            return; // Ignore an acknowledgement that was not requested: Coinbase repeats all subscriptions in each response.
         }
         self.disconnected_since = None;
         let Some(subscription) = self.subscription_mut(channel) else { return };
         (subscription.state, subscription.is_unanswered) = (State::Active, false);
         match channel {
-            // A book subscription counts as working only once a snapshot has passed verification.
+            // Do not reset the failures here: a book subscription counts as working only once a snapshot has passed
+            // verification.
             Channel::Book => {
                 if is_late {
                     self.book.subscribing(now);
@@ -191,7 +192,8 @@ impl Stream {
         }
     }
 
-    /// Schedules a retry of a failed request, or sets the channel aside if the failure is isolated to this pair.
+    /// Handles a failed subscription request. It is retried with the next batch, unless this pair caused the failure,
+    /// in which case its subscription is retried after a backoff.
     pub fn request_failed(
         &mut self,
         now: BootTime,

@@ -142,7 +142,8 @@ fn updates_received_before_the_snapshot_are_applied() {
     assert_eq!(late.gaps(), []);
 }
 
-/// Of the 336 recorded updates, four predate their snapshots, and dropping a book's last update cannot be detected.
+/// Drops each of the 336 recorded updates in turn. A drop cannot be detected for the four updates that predate their
+/// snapshots, or for a book's last update.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn dropped_update_is_detected_at_the_next_update() {
@@ -228,7 +229,8 @@ fn unlisted_pair_is_set_aside_and_others_continue() {
     );
 }
 
-/// The stream responds to pings but delivers no updates. It is stalled only if the REST snapshot is ahead.
+/// The stream responds to pings but delivers no book updates. It counts as stalled only if a REST snapshot shows that
+/// the book has changed.
 #[test]
 fn stalled_stream_reconnects_but_quiet_market_does_not() {
     for (last, ends) in [(7, None), (9, Some(EndReason::Stalled))] {

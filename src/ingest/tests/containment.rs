@@ -23,7 +23,7 @@ fn pairs() -> [Symbol; 2] {
     [symbol("BTC/USD"), symbol("ODD/USD")]
 }
 
-/// Runs for that many seconds, letting the venue act after each tick.
+/// Advances the clock by `seconds` in quarter-second ticks, and calls `venue` after each tick to simulate the venue.
 fn run(harness: &mut IntakeHarness, seconds: u64, mut venue: impl FnMut(&mut IntakeHarness)) {
     for _ in 0..seconds * 4 {
         harness.advance(TICK);
@@ -317,7 +317,7 @@ fn maintenance_hides_prices_keeps_the_connection_and_ends_with_fresh_books() {
     );
 }
 
-/// A mock of Binance with one dense book, whose best bid is `top`.
+/// A mock of Binance with one order book that has a bid at every price up to `best_bid`.
 struct BinanceVenue {
     top: u64,
     change: u64,
@@ -351,7 +351,7 @@ impl BinanceVenue {
         }
     }
 
-    /// Sweeps the two best bids.
+    /// Sends a book update that removes the two best bids.
     fn sweep_bids(&mut self, harness: &mut IntakeHarness) {
         let swept = [0, 1].map(|below| [(self.top - below).to_string(), "0".to_owned()]);
         (self.top, self.change) = (self.top - 2, self.change + 1);
@@ -403,7 +403,7 @@ fn rest_snapshot_gives_no_quote_while_the_stream_is_stalled() {
     let quote = |harness: &IntakeHarness| harness.pair("BTC/USD").quote;
     run(&mut harness, 2, |harness| venue.respond(harness));
     assert!(quote(&harness).is_some_and(|quote| quote.at_us >= START_MS * 1_000));
-    venue.change += 1; // The stream never delivers this update.
+    venue.change += 1; // Change the book at the venue without sending the update on the stream.
     run(&mut harness, 20, |harness| venue.respond(harness));
     assert_eq!(harness.ended, Some(EndReason::Stalled));
     harness.reconnect();

@@ -1,4 +1,5 @@
-//! A test harness that drives an intake without a socket. Tests read its requests and respond as the venue would.
+//! A test harness that drives a connection's state machine (`Intake`) without a socket. Tests read its requests and
+//! respond as the venue would.
 
 use crate::feed::{FeedEvent, FeedGap, FeedReport, SymbolReport};
 use crate::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};

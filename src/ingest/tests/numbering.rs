@@ -57,8 +57,8 @@ impl Market {
         self.now.0 / 1000
     }
 
-    /// Runs for `seconds` with `trades` per second. The connection's time always advances, as other pairs' frames would
-    /// make it.
+    /// Simulates `seconds` seconds with `trades` trades per second. The venue's time on the connection advances even
+    /// without trades, as if other pairs were sending frames.
     fn run(&mut self, seconds: u64, trades: u64) {
         for _ in 0..seconds {
             self.now = self.now + Duration::from_secs(1);
@@ -129,7 +129,7 @@ impl Market {
         TradePage { trades, next, unreadable: 0 }
     }
 
-    /// Restarts the ids at 1. Only a venue that pages by time keeps listing the old series.
+    /// Restarts the trade ids at 1. Only a venue that pages by time keeps listing the trades from before the restart.
     fn restart_ids(&mut self) {
         self.next_id = 1;
         if self.venue.capabilities().paging != Paging::ByTime {
@@ -155,7 +155,8 @@ impl Market {
         assert_eq!(self.stream.report(self.now).gaps_open, 0);
     }
 
-    /// Returns the ids that were not issued, and those that are lost.
+    /// Returns the trade ids that the stream reported as never issued by the venue, and the ids that it reported as
+    /// lost.
     fn absent(&self) -> (IdSet, IdSet) {
         let (mut not_issued, mut lost) = (IdSet::new(), IdSet::new());
         for event in &self.events {

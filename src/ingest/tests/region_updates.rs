@@ -41,7 +41,7 @@ fn disconnected_feed_continues_with_trades_from_other_regions() {
     assert_eq!(apply(complete(9_000_000)), []);
     let closed = FeedEvent::GapClosed { source: source(), gap };
     assert_eq!(apply(Update::Trades(vec![trade(7)])), [from_region(7), closed]);
-    // A trade that was already seen is emitted again only as a repair.
+    // A trade that was already seen is ignored in `Update::Trades`, but emitted again in `Update::Repaired`.
     assert_eq!(apply(Update::Trades(vec![trade(6)])), []);
     assert_eq!(apply(Update::Repaired(vec![trade(6)])), [from_region(6)]);
 }

@@ -411,7 +411,7 @@ async fn ids_that_the_venues_list_skips_are_not_issued() {
 
 #[tokio::test(start_paused = true)]
 async fn gap_holds_the_watermark_for_a_minute_and_repair_continues() {
-    let mut venue = venue(None); // REST responds with 503.
+    let mut venue = venue(None); // No REST response is set up, so every request for missing trades fails with 503.
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
     connection.send(trades("update", [6])).await;
@@ -451,7 +451,7 @@ async fn a_failed_checksum_hides_the_book_until_a_new_snapshot_passes() {
 
     for method in ["unsubscribe", "subscribe"] {
         let request = connection.expect_request(method, "book").await;
-        connection.send(book("update", 1_008, true)).await; // An update of the invalid book that was still in flight.
+        connection.send(book("update", 1_008, true)).await; // Simulate an update for the invalid book that was still in flight.
         connection.acknowledge(&request).await;
     }
     connection.send(book("snapshot", 1_020, true)).await;
@@ -493,7 +493,7 @@ async fn pongs_without_market_data_stop_advancing_the_watermark() {
     assert_eq!(marks, [1, 2, 3]);
 }
 
-/// The frame after a lost one ends the connection, but its trades are still valid.
+/// A frame that reveals a lost frame ends the connection, but the trades in it are valid and must be emitted.
 #[tokio::test(start_paused = true)]
 async fn trade_in_the_frame_after_a_loss_is_emitted_once() {
     let mut venue = start_session(VenueId::Coinbase, None, true);
@@ -554,7 +554,7 @@ async fn quiet_connection_is_kept_while_snapshot_probes_succeed() {
         };
         if request["method"] == "subscribe" {
             requests.push(begun.elapsed().as_secs());
-            // Ignore the third probe, to simulate a stalled feed instead of a quiet market.
+            // Ignore the third request for a snapshot, to simulate a stalled feed instead of a quiet market.
             if requests.len() < 3 {
                 connection.acknowledge(&request).await;
                 connection.send(book("snapshot", 1_010, true)).await;
@@ -671,7 +671,7 @@ async fn reconnects_keep_to_the_venues_budget() {
         drop(venue.accept().await);
         moments.push(Instant::now());
     }
-    // Ten attempts in a burst, then one every five seconds.
+    // The rate limit allows ten connection attempts in a burst, and then one every five seconds.
     let seconds: Vec<u64> = moments.iter().map(|at| (*at - moments[0]).as_secs()).collect();
     assert_eq!(seconds, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 10, 15, 20]);
 }

@@ -29,8 +29,9 @@ fn open_binance(pairs: &[Symbol]) -> IntakeHarness {
     harness
 }
 
-/// Subscribes to 600 pairs at a mock Kraken that accepts `limit` messages a second and responds after `delay` ticks,
-/// except the first time. Returns the seconds until all were acknowledged, and the most messages in one tick.
+/// Subscribes to 600 pairs at a mock Kraken that accepts `limit` messages a second. The mock responds to the first
+/// request at once, and to later requests after `delay` ticks. Returns the seconds until all pairs were acknowledged,
+/// and the largest number of messages sent in one tick.
 fn subscribe_at_kraken(limit: usize, delay: u64) -> (u64, usize) {
     let pairs = pairs(600);
     let mut harness = IntakeHarness::open(Box::new(Kraken::new(10)), &pairs, 10, 1_783_641_600_000);
@@ -88,7 +89,8 @@ fn subscriptions_are_paced_repeated_after_a_rate_limit_and_accepted_late() {
 fn next_batch_waits_a_second_after_a_delayed_response() {
     let pairs = pairs(600);
     let mut harness = open_binance(&pairs);
-    // The first batch takes 750 ms to arrive and the second none.
+    // Respond to the first batch of requests after 750 ms. The pause before the second batch must start at that
+    // response.
     let first = harness.requests();
     assert_eq!(first.len(), 4);
     (0..3).for_each(|_| harness.advance(TICK));

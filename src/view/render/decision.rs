@@ -1,4 +1,5 @@
-//! Renders the controller's decisions: each predicate, and the changes that would allow a move.
+//! Renders the controller's decisions about moving a scope: each precondition (predicate), and the changes that would
+//! allow the move.
 
 use cryptorun_core::model::decision::{Choice, Decision, Predicate, Verdict};
 use cryptorun_core::model::promotion::Kind;
@@ -51,7 +52,7 @@ fn threshold(p: &Predicate) -> String {
     }
 }
 
-/// Summarizes a decision, such as `a failover would proceed with 1 more person`.
+/// Summarizes in one line whether a scope may move and how many approvals that needs.
 pub fn verdict(decision: &Decision) -> String {
     let kind = format!("{} {}", decision.kind.article(), decision.kind);
     let (_, missing) = decision.people;
@@ -116,7 +117,8 @@ pub fn dry_run(run: &DryRun, command: &str) -> String {
     match &run.refusal {
         Some(refusal) => {
             text.push_str(&format!("would be refused: {refusal}\n"));
-            // The listed changes only fix blocking predicates, not other refusals such as a scheduled time in the past.
+            // Suggest changes only if a precondition blocks the move. They do not help with other refusals, such as a
+            // scheduled time in the past.
             let helps = d.blocking().next().is_some();
             for change in d.changes.iter().filter(|_| helps) {
                 text.push_str(&format!("to go: {change}\n"));
@@ -127,7 +129,8 @@ pub fn dry_run(run: &DryRun, command: &str) -> String {
     text
 }
 
-/// Returns the command that executes the plan of a dry run. `kind` is the kind that the user named.
+/// Returns the command line that executes the plan of a dry run. `kind` is the kind of promotion that the user
+/// required, if any.
 pub fn execute_line(verb: &str, kind: Option<Kind>, run: &DryRun) -> String {
     let Decision { scope, to, .. } = &run.decision;
     let mut line = format!("cryptorun replication {verb} --tier {}", scope.tier);
@@ -152,7 +155,7 @@ pub fn approvals_needed(needed: u32) -> String {
     }
 }
 
-/// Renders the decisions from a replay of recorded reports, in time order.
+/// Renders the failover decisions from a replay of recorded health reports, in time order.
 pub fn simulation(found: &Simulation) -> String {
     let mut text = format!(
         "{} {} → {} · {} reports replayed",
@@ -196,8 +199,8 @@ pub fn simulation(found: &Simulation) -> String {
     text
 }
 
-/// Renders the promotions that the controller would have requested. Marks with `+` those that a non-empty `before`
-/// lacks.
+/// Renders the promotions that the controller would have requested. If a baseline is given in `before`, promotions that
+/// are not in the baseline are marked with `+`.
 fn format_requests(heading: &str, found: &[SimulatedAsk], before: &[SimulatedAsk]) -> String {
     let unnecessary = found.iter().filter(|ask| ask.was_unnecessary()).count();
     let mut text = match found.len() {
@@ -213,7 +216,8 @@ fn format_requests(heading: &str, found: &[SimulatedAsk], before: &[SimulatedAsk
     text
 }
 
-/// Returns whether `asks` has a request of the same kind and target that overlaps `ask` in time.
+/// Returns whether `asks` has a simulated promotion request that has the same kind and target region as `ask`, and
+/// overlaps it in time.
 fn contains_equivalent(asks: &[SimulatedAsk], ask: &SimulatedAsk) -> bool {
     let overlaps = |other: &SimulatedAsk| other.at <= ask.until && ask.at <= other.until;
     asks.iter().any(|other| overlaps(other) && (other.kind, &other.to) == (ask.kind, &ask.to))

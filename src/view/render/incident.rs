@@ -9,7 +9,8 @@ use cryptorun_core::model::severity::Severity;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Status;
 
-/// Renders each incident, followed by the missed targets and to-do steps that no incident explains.
+/// Renders each incident, followed by the missed service level targets and suggested operator steps that are unrelated
+/// to any incident.
 pub fn summary(status: &Status, terminal: &TerminalInfo) -> String {
     let mut lines = Vec::new();
     for it in &status.incidents {
@@ -29,7 +30,8 @@ pub fn summary(status: &Status, terminal: &TerminalInfo) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Returns the lines of `todo` that no incident's action replaces.
+/// Returns the suggested operator steps in `status.todo` that are not already covered by an incident's recommended
+/// action.
 pub fn other_steps(status: &Status) -> impl Iterator<Item = &String> {
     status.todo.iter().filter(|line| status.incidents.iter().all(|it| !it.steps.contains(line)))
 }

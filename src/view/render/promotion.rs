@@ -1,4 +1,4 @@
-//! Renders promotions: as table rows, in detail, and as the facts that an approval is bound to.
+//! Renders promotions: as table rows, in detail, and as the terms that an approver agrees to.
 
 use super::table::Table;
 use super::text::{format_measured_ms, format_time, list, one_line, or_none};
@@ -42,7 +42,7 @@ pub fn table(promotions: &[PromotionStatus], terminal: &TerminalInfo) -> String 
     table.draw(terminal)
 }
 
-/// Explains why this kind was chosen for a request that specified none.
+/// Explains why a promotion is a switchover, a failover or an emergency, for a request that did not specify the kind.
 pub fn kind_explanation(kind: Kind) -> String {
     let why = match kind {
         Kind::Switchover => "the primary responds, so nothing is lost",
@@ -147,8 +147,8 @@ fn measurements(p: &Promotion) -> String {
     text
 }
 
-/// Describes the actual data loss, or names the regions that must return before it is known. Returns `None` before the
-/// grant.
+/// Describes the actual data loss, or names the regions that must return before the loss is known. Returns `None`
+/// before the lease is granted to the new holder.
 pub fn actual_loss(p: &Promotion) -> Option<String> {
     if let Some((rows, records)) = p.measured.lost_rows.zip(p.measured.lost_records) {
         return Some(format!("{} in {records} records, settled", rows_of(p.scope.tier, rows)));
@@ -178,7 +178,8 @@ pub fn step(record: &StepRecord) -> String {
     }
 }
 
-/// Renders the request and the facts that an approval is bound to.
+/// Renders a promotion request and the terms that an approver agrees to: the plan, the maximum data loss, and the
+/// results of the precondition checks.
 pub fn bound_facts(status: &PromotionStatus) -> String {
     let p = &status.promotion;
     let mut text = format!("{} {} {} {} → {}\n", p.id, p.kind, p.scope, p.from, p.to);
@@ -258,7 +259,7 @@ pub fn details(status: &PromotionStatus) -> String {
     text
 }
 
-/// Renders a notification receipt, such as `2026-… pager: asked`.
+/// Renders the delivery record of one notification: its time, the driver that sent it, and what it announced.
 fn receipt_line(receipt: &Receipt) -> String {
     let (driver, event) = (&receipt.call.driver, receipt.call.notice.event);
     let failed = receipt.failed.as_ref().map(|why| format!(", not taken: {why}"));

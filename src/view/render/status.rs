@@ -36,7 +36,8 @@ pub fn status(status: &Status, only: Option<&RegionName>, terminal: &TerminalInf
     text
 }
 
-/// Renders the symptoms behind the incidents. Multiple symptoms are only counted, unless `all` is set.
+/// Renders the symptoms behind the incidents. If there are several symptoms, shows only their number, unless `all` is
+/// set.
 pub fn symptoms(status: &Status, all: bool, terminal: &TerminalInfo) -> String {
     match visible_diagnoses(status).count() {
         _ if status.incidents.is_empty() => String::new(),
@@ -80,7 +81,8 @@ fn health_summary(status: &Status, terminal: &TerminalInfo) -> String {
     }
     let is_all_clear = issues.is_empty();
     let mut todo = status.todo.iter();
-    // `todo` can be empty despite problems: missed targets have no entry, and older nodes send fewer entries.
+    // `status.todo` can be empty despite problems: it has no step for a missed service level target, and nodes of older
+    // releases send fewer steps.
     let otherwise = if is_healthy(status) { "nothing to do" } else { "for details: cryptorun slo" };
     let first = todo.next().map_or(otherwise, String::as_str);
     let mut lines = if is_all_clear { vec!["all within target".to_owned()] } else { issues };
@@ -89,7 +91,8 @@ fn health_summary(status: &Status, terminal: &TerminalInfo) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Returns the diagnoses to display: confirmed ones, and the loss of a region or holder from its first sign.
+/// Returns the diagnoses to display. Most are shown only once confirmed, but the loss of a region or holder is shown as
+/// soon as it is suspected.
 pub fn visible_diagnoses(status: &Status) -> impl Iterator<Item = &Diagnosis> {
     status.diagnoses.iter().filter(|found| found.is_shown())
 }
@@ -121,7 +124,7 @@ pub fn title(found: &Diagnosis) -> Cell {
     Cell::toned(label, tone)
 }
 
-/// Returns a diagnosis' start and evidence.
+/// Describes when a diagnosed problem began and the observations that support the diagnosis.
 pub fn circumstances(found: &Diagnosis, now: WallTime) -> String {
     let mut why = vec![found.lasting.to_string()];
     why.extend(found.evidence.iter().cloned());
@@ -138,7 +141,7 @@ pub fn circumstances(found: &Diagnosis, now: WallTime) -> String {
     format!("{when}({}){relay}", why.join("; "))
 }
 
-/// Returns a phrase for each scope, copy or credential that is outside its target.
+/// Returns a phrase for each scope, copy or credential that misses its service level target.
 pub fn missed_targets(status: &Status) -> Vec<String> {
     missed_targets_except(status, &[])
 }
@@ -284,7 +287,8 @@ pub fn copy(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
     Cell::toned(text, tone(sink.level))
 }
 
-/// Describes a region's candidate for an application scope.
+/// Describes the state of the program that holds or waits for an application scope in a region, such as "running" or
+/// "standby".
 fn candidate(sink: &SinkStatus) -> String {
     let is_failing = sink.checks.iter().any(|it| it.check == PROGRAM_CHECK);
     let text = match (sink.reported, sink.role) {
@@ -335,7 +339,8 @@ pub fn next_holder_text(scope: &ScopeStatus) -> String {
     }
 }
 
-/// Renders the notes below the table: pauses, unsealed sinks, forks and open requests.
+/// Renders the notes below the table: paused failovers, sinks that are not yet fenced off from the old holder, forks
+/// and open requests.
 fn notes(status: &Status) -> String {
     let mut text = String::new();
     for scope in &status.scopes {

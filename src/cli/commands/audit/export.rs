@@ -68,7 +68,7 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     Ok(Exit::Done)
 }
 
-/// Builds the file header, which fixes both ends of the range before anything is written.
+/// Builds the export's header, which determines the first and last audit entry before any entry is written.
 async fn header(args: &Export, context: &Context) -> Result<ExportHeader, Failure> {
     let cluster: ClusterStatus = context.client.get("/v1/cluster").await?;
     let Some(id) = cluster.id else {
@@ -95,7 +95,8 @@ async fn header(args: &Export, context: &Context) -> Result<ExportHeader, Failur
     Ok(ExportHeader { format: FORMAT, cluster, id, taken, before, last })
 }
 
-/// Fetches entry `seq` and returns the chain position that it records, without verifying the hash.
+/// Fetches audit entry `seq` and returns its position in the hash chain (sequence number and hash), without verifying
+/// the hash.
 async fn fetch_position(seq: u64, context: &Context) -> Result<Position, Failure> {
     let page: AuditPage = context.client.get(&format!("/v1/audit?from={seq}&limit=1")).await?;
     match page.entries.first() {

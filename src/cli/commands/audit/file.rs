@@ -3,8 +3,8 @@
 //! The reader verifies the hash chain as it goes and keeps one line in memory. It returns an entry only after verifying
 //! it, and reports the first damaged line along with the expected content.
 //!
-//! A file cannot prove its own origin, because a forger can recompute the whole chain. That takes the hash of a later
-//! entry from a trusted source.
+//! A file cannot prove its own origin, because a forger can recompute the whole chain. Proving the origin requires the
+//! hash of a later entry from a trusted source.
 
 use crate::Failure;
 use crate::output::line_file::{LineHashChain, file_error};
@@ -35,7 +35,7 @@ pub struct ExportHeader {
     pub id: ClusterId,
     /// Time of the export, by the responding node's clock.
     pub taken: WallTime,
-    /// Chain position before the first exported entry.
+    /// The sequence number and chain hash of the audit entry that precedes the first exported entry.
     pub before: Position,
     /// The last exported entry, and the hash of the chain up to it.
     pub last: Position,

@@ -55,11 +55,11 @@ pub struct ExportProof {
     pub head: Hash,
     /// The entry to prove, if the file contains it.
     pub entry: Option<AuditEntry>,
-    /// Position of the trusted head hash, if the file contains it.
+    /// The position of the entry whose hash was given with `--head`, if the file contains that entry.
     pub head_at: Option<Position>,
-    /// Whether the entry is present and the chain leads from it to the head.
+    /// Whether the file contains the entry, and the hash chain leads from that entry to the trusted `--head` hash.
     pub proven: bool,
-    /// The first damaged line before the head, if any.
+    /// The first damaged line before the entry with the trusted `--head` hash, if any.
     pub damage: Option<Box<DamagedLine>>,
 }
 
@@ -146,7 +146,8 @@ fn prove_from_export(
     Ok(if proof.proven { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// Reads the export up to the trusted head. Later entries prove nothing and are not read.
+/// Reads the export up to the entry with the trusted `--head` hash. That hash does not cover later entries, so they are
+/// not read.
 fn read_to_head(proof: &mut ExportProof) -> Result<(), ExportReadError> {
     let mut reader = open(&proof.file)?;
     while let Some(entry) = reader.next_entry()? {

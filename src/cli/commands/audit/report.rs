@@ -1,8 +1,8 @@
 //! `audit report`: shows one promotion from request to outcome, based on the audit log.
 //!
-//! The entries, which are kept for at least two years, give the requester, approvals, denials, token grants, outcome
-//! and phase durations. While the cluster has the promotion's record (it keeps the last thousand), the report adds the
-//! facts that the approvals were bound to, each step, and the data loss.
+//! The audit entries, which are kept for at least two years, give the requester, approvals, denials, token grants,
+//! outcome and phase durations. While the cluster has the promotion's record (it keeps the last thousand), the report
+//! adds each step, the data loss, and what the approvers agreed to, such as the plan and the maximum loss.
 
 use super::file::find_in;
 use super::report_gaps;
@@ -41,13 +41,13 @@ pub struct PromotionAudit {
     pub requester: Option<Actor>,
     /// Time of the request.
     pub opened: Option<Stamp>,
-    /// The request and its reason; `None` if that entry is unavailable.
+    /// The request and its reason; `None` if the request's audit entry is unavailable.
     pub asked: Option<RequestSummary>,
     /// Name of the outcome, once the promotion has ended.
     pub outcome: Option<String>,
     /// Explanation of the outcome.
     pub why: Option<String>,
-    /// Duration of each phase, in log time.
+    /// The duration of each phase of the promotion, measured by the replicated log's monotonic clock.
     pub phases: Vec<PhaseDuration>,
     /// Entries that mention the promotion, or concern its scope while it was open; oldest first.
     pub entries: Vec<AuditEntry>,
@@ -64,7 +64,7 @@ pub struct PromotionAudit {
 /// The interval between two milestones of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PhaseDuration {
-    /// The milestone that ended the phase.
+    /// The name of the event that ended the phase, such as "lease granted".
     pub until: &'static str,
     pub took: Millis,
 }
@@ -169,8 +169,8 @@ impl PromotionAudit {
     }
 }
 
-/// Returns the durations between a promotion's milestones. Uses log time, because leaders' wall clocks can go
-/// backwards.
+/// Returns the durations between a promotion's milestones, such as its request and its approval. They are measured by
+/// the replicated log's monotonic clock, because leaders' wall clocks can go backwards.
 fn phases(id: &str, entries: &[AuditEntry]) -> Vec<PhaseDuration> {
     let own = || entries.iter().filter(|entry| entry.has_subject(id));
     let first = |action: &str| own().find(|entry| entry.action == action);

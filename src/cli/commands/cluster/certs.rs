@@ -95,7 +95,7 @@ struct PresentedCert {
     at: WallTime,
     authority: String,
     until: WallTime,
-    /// True if the process reported the certificate itself; false if a peer saw it at time `at`.
+    /// True if the process reported the certificate itself; false if a peer saw it at the time `seen_at`.
     is_self_reported: bool,
 }
 
@@ -169,10 +169,10 @@ fn authorities(
     authorities
 }
 
-/// Returns a finding if a CA is in use but not trusted by all processes.
+/// Returns a description of the problem if a CA is in use but not trusted by all processes.
 ///
-/// If no process trusts the CA, peers last seen with it are ignored: they have a new certificate by now, or are
-/// rejected.
+/// If no process trusts the CA, peers that were last seen with a certificate from that CA are ignored: they have a new
+/// certificate by now, or are rejected.
 fn untrusted_ca_finding(
     authority: &AuthorityUse,
     processes: usize,
@@ -197,7 +197,8 @@ fn untrusted_ca_finding(
     })
 }
 
-/// Returns a finding if a process would accept revoked certificates because it lacks a CA's revocation list.
+/// Returns a description of the problem if a process would accept revoked certificates because it lacks a CA's
+/// revocation list.
 fn missing_crl_finding(
     one: &Credentials,
     presented: &BTreeMap<String, PresentedCert>,
@@ -333,7 +334,8 @@ mod tests {
     fn ignores_user_last_seen_with_a_retired_ca() {
         let seen_peers = |authority| vec![process("a", &["new"], &[("ben", authority, 5)])];
         assert_eq!(findings(seen_peers("old"), 0), Vec::<String>::new());
-        // While another process trusts the old CA, ben may still use it, and process "a" would reject him.
+        // While process "b" trusts the old CA, the user ben may still use his old certificate, which process "a" would
+        // reject.
         let mut some = seen_peers("old");
         some.push(process("b", &["new", "old"], &[]));
         assert_eq!(findings(some, 0).len(), 1);

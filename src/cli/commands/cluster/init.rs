@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 /// Request timeout. The server waits within this one request for nodes that are still starting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive healthy polls required, enough for every worker to report again.
+/// How many status polls in a row must show no problem before the cluster counts as healthy. They take long enough for
+/// every worker to report again.
 const HEALTHY_POLLS: u32 = 5;
 
 #[derive(Clone, Debug, Args)]

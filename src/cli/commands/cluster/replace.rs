@@ -26,7 +26,7 @@ pub async fn run(args: Replace, context: &mut Context) -> CommandResult {
     let (old, node) = (args.old, args.node);
     let members: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
     let at = |number| members.iter().find(|member| member.node == number);
-    // If the command is repeated after it succeeded, only the new node is a member.
+    // Look up the new node too: if the command is repeated after it succeeded, the old node is no longer a member.
     let Some(there) = at(old).or_else(|| at(node)) else {
         let known: Vec<String> = members.iter().map(|member| member.node.to_string()).collect();
         return Err(Failure::usage_hint(

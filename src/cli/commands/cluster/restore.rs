@@ -73,7 +73,8 @@ pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
     Ok(exit)
 }
 
-/// Returns the index of the part that the cluster expects next, which is above zero when resuming a restore.
+/// Returns the index of the backup part that the cluster expects to be uploaded next. The index is above zero when an
+/// interrupted restore resumes.
 fn next_part(begun: &Accepted) -> Result<u32, Failure> {
     match begun.outcome {
         Outcome::Restoring { next } => Ok(next),

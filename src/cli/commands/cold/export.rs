@@ -30,13 +30,13 @@ pub struct Export {
     /// Export the tables as they were at this time
     #[arg(long, value_name = "TIME", value_parser = past_time)]
     at: Option<WallTime>,
-    /// File format [default: parquet if --out ends so, otherwise csv]
+    /// File format [default: parquet if --out ends in .parquet, otherwise csv]
     #[arg(long, value_parser = ["csv", "parquet"])]
     format: Option<String>,
     /// File to write; it appears only when it is complete [default: standard output]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Group of the scope
+    /// Scope group, such as global in cold/global
     #[arg(long, default_value = "global")]
     group: String,
     #[command(flatten)]

@@ -87,7 +87,7 @@ pub struct Import {
     /// Skip rows that contradict stored trades instead of stopping the import
     #[arg(long)]
     skip_conflicts: bool,
-    /// Group of the scope
+    /// Scope group, such as global in cold/global
     #[arg(long, default_value = "global")]
     group: String,
 }
@@ -141,7 +141,8 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         files.extend(reports);
         runs.append(ids);
     }
-    // A venue's download has an empty file for each pair without trades.
+    // Skip empty files unless all are empty: a history archive from a venue has an empty file for each pair without
+    // trades.
     if files.iter().any(|file| !file.is_empty) {
         for file in files.extract_if(.., |file| file.is_empty) {
             context.screen.print_stderr(format_args!("{} is empty and is skipped", file.file));
@@ -179,7 +180,7 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         result = writer.post_until_done("imports/finish", "", context).await;
     }
     context.client.changed().fetch_or(id.is_some(), Ordering::Relaxed);
-    // What was read and stored is shown even if the rest failed.
+    // Show the files that were read and the rows that were stored, even if the rest of the import failed.
     if result.is_ok() || args.dry_run || !sources.is_empty() {
         let sources = sources.into_values().collect();
         let report = Report { dry_run: args.dry_run, id: id.clone(), files, sources };

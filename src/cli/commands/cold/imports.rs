@@ -13,10 +13,10 @@ use cryptorun_view::render::text::format_time;
 
 #[derive(Clone, Debug, Args)]
 pub struct Revert {
-    /// Import, as `cold imports` lists it
+    /// Id of the import, as shown by `cold imports`
     #[arg(value_parser = parse_import_id)]
     id: String,
-    /// Group of the scope
+    /// Scope group, such as global in cold/global
     #[arg(long, default_value = "global")]
     group: String,
     /// Do not ask for confirmation

@@ -12,7 +12,7 @@ pub struct Rollback {
     /// Region whose tables are newer than its worker's state
     #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
     region: RegionName,
-    /// Group of the scope
+    /// Scope group, such as global in cold/global
     #[arg(long, default_value = "global")]
     group: String,
     /// Do not ask for confirmation

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 pub struct Explain {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Show the effect of each key of this file instead
+    /// Explain each key of this data_sources.yaml instead of showing the timeline
     #[arg(long, value_name = "data_sources.yaml")]
     sources: Option<PathBuf>,
 }

@@ -76,7 +76,7 @@ fn tone(state: CoverageState) -> Tone {
     }
 }
 
-/// Counts the sources in each state, by region and scope.
+/// Renders how many sources (pairs at a venue) are in each coverage state, by region and scope.
 fn summary(rows: &[SourceCoverage], terminal: &TerminalInfo) -> String {
     let mut scopes: BTreeMap<_, BTreeMap<CoverageState, u64>> = BTreeMap::new();
     for row in rows {

@@ -1,4 +1,4 @@
-//! `hot feeds`: the state of each venue in each region, and the pairs that are set aside.
+//! `hot feeds`: shows the state of each venue in each region, and the pairs that are set aside (not being streamed).
 
 use crate::commands::copies::each_region;
 use crate::{CommandResult, Context, Exit};
@@ -56,7 +56,7 @@ fn venues(feeds: &[HotFeed]) -> Table {
     table
 }
 
-/// Builds the table of set-aside pairs: one row per pair and cause, with the affected regions.
+/// Builds the table of pairs that are not being streamed: one row per pair and cause, with the affected regions.
 fn set_aside(feeds: &[HotFeed]) -> Table {
     let mut pairs: BTreeMap<_, Vec<&RegionName>> = BTreeMap::new();
     for feed in feeds {

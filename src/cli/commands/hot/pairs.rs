@@ -1,4 +1,4 @@
-//! `hot pairs`: lists the pairs that each venue trades, and marks those that are followed.
+//! `hot pairs`: lists the pairs that each venue trades, and marks the pairs that the cluster ingests.
 
 use crate::commands::copies::one_region;
 use crate::{CommandResult, Context, Exit};

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
 pub struct Reconcile {
-    /// Region that runs the comparison; the result is the same for any
+    /// Region that runs the comparison; every region gives the same result
     #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
     region: Option<RegionName>,
     /// Only show the last comparison

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// Delay before reopening a stream that ended.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// Silence after which the worker is probed, because it may be frozen.
+/// If the stream delivers nothing for this long, the command checks whether the worker still responds, because it may
+/// be frozen.
 const PROBE_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Args)]
@@ -53,7 +54,8 @@ pub async fn run(args: Tail, context: &mut Context) -> CommandResult {
         return Ok(Exit::Done);
     }
     let (mut last, mut rows) = (first.rows.last().map(|row| row.id).or(args.after), first.rows);
-    // Page through the trades between the first page and the live stream.
+    // With `--after`, the first page may end long before the newest trade, so fetch the remaining pages before
+    // streaming.
     while args.after.is_some() && !rows.is_empty() {
         rows = worker.get::<HotStream>(&page(last)).await?.rows;
         rows.iter().try_for_each(|row| show_next(row, context))?;
@@ -77,7 +79,8 @@ pub async fn run(args: Tail, context: &mut Context) -> CommandResult {
             show_next(&row, context)?;
         }
         tokio::time::sleep(RECONNECT_DELAY).await; // The worker stopped or became unreachable.
-        // Trade ids are the venue's, so the stream continues in any region.
+        // Trade ids come from the venue and are the same in all regions, so any region can continue after the last id
+        // shown.
         worker = connect(&page(last), args.region.as_ref(), context).await?.0;
     }
 }

@@ -1,4 +1,4 @@
-//! `lease agent`: holds or follows a lease for programs that stay running.
+//! `lease agent`: holds a lease, or observes which region holds it, on behalf of long-running local programs.
 
 use super::cannot;
 use super::endpoint::{Held, LeaseResponder, ListenAddress, Listener};
@@ -20,7 +20,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Allowed range of `--max-validity`. A switchover is rolled back if its drain takes 30 s.
+/// Allowed range of `--max-validity`. A switchover waits for the agent's last response to expire, and is rolled back if
+/// that takes 30 s.
 const VALIDITY_RANGE: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(25);
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,7 +39,7 @@ pub struct Agent {
     /// Region to answer for when following [default: the certificate's]
     #[arg(long, value_parser = region)]
     region: Option<RegionName>,
-    /// Longest validity of one answer; a switchover waits for the last answer to expire
+    /// How long a response to a program stays valid at most; a switchover waits for the last response to expire
     #[arg(long, value_name = "SPAN", default_value = "2s", value_parser = validity)]
     max_validity: Duration,
     /// Report the holder as degraded when no program has asked for this long

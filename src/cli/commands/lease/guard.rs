@@ -1,7 +1,7 @@
-//! The guard: a process between `lease run` and its program, which enforces the lease's deadline.
+//! The guard: a process between `lease run` and the user's program, which enforces the lease's deadline.
 //!
-//! The wrapper sends it each new deadline over a socket. The guard kills the program when the deadline passes or the
-//! socket closes, so the program outlives neither a frozen nor a killed wrapper.
+//! The `lease run` process (the wrapper) sends the guard each new deadline over a socket. The guard kills the program
+//! when the deadline passes or the socket closes, so the program stops even if the wrapper is frozen or killed.
 //!
 //! Invariant: the guard reports a [`ProgramExit`] only when no descendant of the program is left.
 
@@ -34,7 +34,7 @@ pub struct GuardArgs {
     program: Vec<OsString>,
 }
 
-/// A command from the wrapper to the guard.
+/// A command from the `lease run` process to the guard process that supervises the user's program.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum GuardCommand {
     /// Kill the program at this time on `CLOCK_BOOTTIME`.
@@ -54,17 +54,17 @@ pub enum ProgramExit {
     Expired,
 }
 
-/// The wrapper's handle of a guard.
+/// A handle to a guard: a child process that runs a program and kills it at a deadline.
 pub struct Guard {
     process: tokio::process::Child,
     channel: Channel,
 }
 
-/// JSON lines over a socket.
+/// A socket between `lease run` and its guard process, which carries one JSON message per line.
 struct Channel(Lines<BufReader<UnixStream>>);
 
 impl Guard {
-    /// Starts a program under a guard.
+    /// Starts a guard process, which runs `program` and kills it at `deadline`.
     pub fn spawn(
         program: &[OsString],
         environment: &[(&str, String)],
@@ -90,7 +90,8 @@ impl Guard {
         self.channel.receive().await
     }
 
-    /// Kills the guard. If it sent no report, also kills every process that it left behind.
+    /// Kills the guard process. `report` is the program's exit status from the guard. If it is `None`, the program may
+    /// still be running, so all remaining descendants of this process are killed too.
     pub async fn finish(mut self, report: Option<ProgramExit>) {
         drop(self.process.kill().await);
         while report.is_none() && processes::reap(|_, _| ()) {
@@ -133,20 +134,20 @@ impl Channel {
     }
 }
 
-/// Runs the guard process, with the wrapper's socket as its standard input.
+/// Runs the guard process. Its standard input is a socket to the `lease run` process.
 pub async fn serve(args: GuardArgs) -> Result<u8, Failure> {
     let socket = io::stdin().as_fd().try_clone_to_owned();
     let mut channel =
         socket.and_then(|fd| Channel::new(fd.into())).map_err(cannot("reach the wrapper"))?;
     let ending = supervise(&args, &mut channel).await.map_err(cannot("start the program"))?;
-    // Ignore errors: the wrapper may have exited.
+    // Ignore send errors: the `lease run` process may have exited.
     drop(channel.send(&ending).await);
     Ok(0)
 }
 
 async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<ProgramExit> {
     processes::adopt_orphans()?;
-    // Ignore stop signals: a service manager sends them to all processes, and the wrapper handles them.
+    // Ignore stop signals: a service manager sends them to all processes, and the `lease run` process handles them.
     let _ignored = [
         SignalKind::terminate(),
         SignalKind::interrupt(),

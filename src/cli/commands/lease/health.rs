@@ -35,7 +35,8 @@ pub fn checks(
     results.boxed()
 }
 
-/// Runs the command under a guard, which kills its processes at the timeout or when the future is dropped.
+/// Runs the health check command in a guard process, which kills the command's processes at the timeout or when the
+/// future is dropped.
 async fn check(
     command: OsString,
     timeout: Duration,
@@ -44,7 +45,8 @@ async fn check(
     let shell = ["/bin/sh".into(), "-c".into(), command];
     let mut guard =
         Guard::spawn(&shell, environment, SystemClock.boot() + timeout, Duration::ZERO)?;
-    // Without a report, `finish` would kill the program too.
+    // Always pass an exit status to `finish`. Given `None`, it kills all descendants of this process, including the
+    // user's program.
     let ending = guard.wait_for_exit().await.unwrap_or(ProgramExit::Expired);
     guard.finish(Some(ending)).await;
     match ending {

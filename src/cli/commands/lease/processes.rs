@@ -21,9 +21,11 @@ pub struct ExecArgs {
     program: Vec<OsString>,
 }
 
-/// Returns a command that runs a hidden `lease` subcommand of this executable, even if its file was replaced.
+/// Returns a command that runs a hidden `lease` subcommand of this executable, even if the executable's file was
+/// replaced.
 ///
-/// The process gets a different name, so that the guard survives `pkill cryptorun` and can kill the program.
+/// The new process gets a different name, so that the guard process survives `pkill cryptorun` and can still kill the
+/// user's program.
 pub fn helper_command(verb: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0(format!("lease-{verb}")).args(["lease", verb]).process_group(0);
@@ -41,7 +43,8 @@ pub fn exec(ExecArgs { parent, program }: &ExecArgs) -> u8 {
     cannot_start(name, &Command::new(name).args(arguments).exec())
 }
 
-/// Checks that a program exists and is executable, so that a standby fails now and not during a failover.
+/// Checks that a program exists and is executable, so that a standby region reports a bad path at startup and not
+/// during a failover.
 pub fn find(name: &OsStr) -> io::Result<()> {
     let candidates: Vec<PathBuf> = match std::env::var_os("PATH") {
         _ if name.as_encoded_bytes().contains(&b'/') => vec![name.into()],
@@ -89,7 +92,8 @@ pub fn reap(mut exited: impl FnMut(Pid, WaitStatus)) -> bool {
     }
 }
 
-/// Kills this process's children. Repeated after [`adopt_orphans`], it reaches every descendant, in any process group.
+/// Kills this process's children. After [`adopt_orphans`], their children become this process's children, so repeated
+/// calls kill every descendant, in any process group.
 pub fn kill_children() {
     let own = process::getpid();
     for child in all_processes().iter().filter(|it| it.parent == Some(own)) {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Upper limit of `--grace`. A switchover is rolled back if its drain takes 30 s.
+/// Upper limit of `--grace`. A switchover waits for the program to stop, and is rolled back if that takes 30 s.
 const GRACE_MAX: Duration = Duration::from_secs(25);
 /// A program that has run this long has recovered from its earlier failures.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
@@ -29,9 +29,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 const DEGRADED_AFTER_FAILURES: u32 = 3;
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// The program is killed when the lease has its TTL divided by this value left.
+/// The program is killed shortly before the lease expires. The margin is the lease's TTL divided by this value.
 const KILL_MARGIN_DIVISOR: u32 = 100;
-/// Signals that stop both the program and the wrapper.
+/// Signals that stop both the user's program and `lease run` itself.
 const STOP_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 const OTHER_SIGNALS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
@@ -65,7 +65,7 @@ pub struct Run {
     program: Vec<OsString>,
 }
 
-/// Why the program or the fence command stopped.
+/// Why the user's program or the `--fence` command stopped.
 enum RunOutcome {
     /// The command exited on its own.
     Ended(ProgramExit),
@@ -73,7 +73,7 @@ enum RunOutcome {
     Unhealthy(health::HealthError),
     /// The lease ended or is being handed over.
     StandBy,
-    /// A signal stopped the wrapper; holds the exit code.
+    /// A signal told `lease run` to stop. The value is the exit code to use.
     Exit(u8),
 }
 
@@ -139,7 +139,8 @@ impl Wrapper {
         }
     }
 
-    /// Runs a job, unless another process runs it in this period. A failed job is not restarted.
+    /// Implements `--once`: runs the program a single time, unless another process runs this occurrence of the
+    /// scheduled job. A failed job is not restarted.
     async fn run_once(&mut self) -> Result<u8, Failure> {
         let (scope, wait) = (self.args.scope.clone(), self.args.wait);
         let turn = tokio::select! {
@@ -175,7 +176,7 @@ impl Wrapper {
         Ok(code)
     }
 
-    /// Runs the fence command and then the program. Returns which of them ran last, and its result.
+    /// Runs the `--fence` command and then the user's program. Returns which of the two ran last, and its result.
     async fn start(&mut self, tenure: &Tenure) -> io::Result<(&'static str, RunOutcome)> {
         if let Some(fence) = self.args.fence.clone() {
             match self.supervise(&["/bin/sh".into(), "-c".into(), fence], None, tenure).await? {
@@ -244,7 +245,8 @@ impl Wrapper {
                     }
                 }
                 () = &mut stable, if is_healthy && self.candidate.has_failure() => self.candidate.clear_failure(),
-                // The lease expired without a report, so the guard itself is frozen.
+                // If the lease expires and the guard process has not reported the program's exit, the guard itself is
+                // frozen, so stop waiting for it.
                 () = tokio::time::sleep(tenure.valid_for()) => if tenure.deadline().is_none() { break None },
             }
         };
@@ -290,7 +292,8 @@ fn signals() -> io::Result<SelectAll<BoxStream<'static, Signal>>> {
     STOP_SIGNALS.into_iter().chain(OTHER_SIGNALS).map(listen).collect()
 }
 
-/// Waits for a signal that ends the wrapper. Others are dropped, because no program runs.
+/// Waits for a signal that stops `lease run`. Other signals are ignored, because there is no running program to forward
+/// them to.
 async fn stop_signal(signals: &mut SelectAll<BoxStream<'static, Signal>>) {
     while signals.next().await.is_some_and(|signal| !STOP_SIGNALS.contains(&signal)) {}
 }

@@ -79,7 +79,8 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
         false => promotions,
     };
     context.show(&promotions, |all, _| all.iter().map(|it| outcome(it) + "\n").collect())?;
-    // As in `approve`, a fully approved promotion counts as success, unless the caller waits for its end.
+    // As in the `approve` command, a fully approved promotion that is still running counts as success, unless
+    // `--timeout` was given.
     let is_approved = |it: &PromotionStatus| {
         it.promotion.is_open() && it.people_missing == 0 && args.wait.timeout.is_none()
     };
@@ -155,7 +156,7 @@ async fn wait(
             let id: PromotionId = status.promotion.id;
             match follow::fetch(id, None, context).await {
                 Ok(now) => *status = now,
-                Err(Failure::Unreachable { .. }) => {} // The leader is changing.
+                Err(Failure::Unreachable { .. }) => {} // Keep polling: the cluster is briefly unreachable while the Raft leader changes.
                 Err(failure) => return Err(failure),
             }
         }

@@ -21,7 +21,8 @@ pub struct Approve {
     /// Reason, for the audit log; required if the request has none
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Proceed without the missing approvals; all drivers are notified and another approver must review it
+    /// Proceed without the missing approvals; all notification targets are alerted and another approver must review the
+    /// promotion
     #[arg(long, requires = "reason")]
     break_glass: bool,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! `failover`: requests a promotion. The scope's state determines the kind, unless `--kind` requires a specific one.
+//! `failover`: requests a promotion. The scope's state determines its kind (switchover, failover or emergency), unless
+//! `--kind` requires a specific kind.
 
 use super::request::{self, PromotionArgs};
 use crate::{CommandResult, Context};

@@ -17,7 +17,7 @@ pub async fn run(args: Resume, context: &mut Context) -> CommandResult {
     let path = format!("/v1/pauses?{}", args.scope.query());
     let accepted = match context.client.change(Method::Delete, &path, &()).await {
         Ok(accepted) => accepted,
-        // The pause expired or another user ended it, which is the requested result.
+        // Treat the refusal as success if the pause has already expired or another user has ended it.
         Err(Failure::Refused(_)) if is_unpaused(&args.scope, context).await => {
             Accepted { index: 0, outcome: Outcome::Done }
         }

@@ -31,7 +31,8 @@ pub fn id_and_missing_approvals(accepted: &Accepted) -> Result<(RuleId, u32), Fa
     }
 }
 
-/// Returns the message for the requester: `what`, with the approval command if approvals are missing.
+/// Returns the message for the user who requested a rule change: the description `what`, plus the approval command if
+/// `missing` approvals are still needed.
 pub fn requested_message(id: RuleId, missing: u32, what: &str) -> String {
     match missing {
         0 => format!("{what}\n"),
@@ -141,7 +142,7 @@ fn state(status: &RuleStatus) -> String {
     let id = status.rule.id;
     match &status.rule.state {
         State::Waiting => format!("{id} waits for {}", more_people(status.people_missing)),
-        // A scheduled change is only approved at this point; it has not run yet.
+        // For a scheduled change, `Applied` only means that it was approved. The change itself runs later.
         State::Ended(Outcome::Applied) if status.rule.change.is_scheduled() => {
             format!("{id} agreed to: {}", status.what)
         }

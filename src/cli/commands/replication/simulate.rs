@@ -1,4 +1,4 @@
-//! `simulate`: replays recorded reports through the controller's decision logic.
+//! `simulate`: replays recorded health reports through the controller's failover decision logic.
 
 use crate::commands::replication::follow::spinner;
 use crate::invocation::{Context, Host, show};
@@ -30,7 +30,7 @@ pub struct Simulate {
     /// Compare with the limits and scope policy in this file
     #[arg(long, value_name = "cluster.yaml")]
     policy: Option<PathBuf>,
-    /// Exit 1 if more than this many moves would have been requested although the holder recovered; uses --policy
+    /// Exit 1 if more than this many failovers would have been unnecessary because the holder recovered; uses --policy
     /// if given
     #[arg(long, value_name = "N")]
     max_false: Option<usize>,

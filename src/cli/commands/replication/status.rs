@@ -23,10 +23,10 @@ pub struct Status {
     /// Refresh every two seconds
     #[arg(long, short)]
     watch: bool,
-    /// Query only the first endpoint, which needs no quorum, and show the age of its view
+    /// Query only the first endpoint, which needs no quorum, and show how stale its data is
     #[arg(long)]
     local: bool,
-    /// List the symptoms that the incidents explain
+    /// List the individual symptoms behind each incident
     #[arg(long)]
     symptoms: bool,
     /// Exit 1 if anything needs attention
@@ -82,7 +82,8 @@ async fn show_once(args: &Status, context: &mut Context) -> CommandResult {
     Ok(if args.check && !render::is_healthy(&answer) { Exit::CheckFailed } else { Exit::Done })
 }
 
-/// Prints the lost-quorum incident if any node still responds. Scopes are omitted because that node's view is stale.
+/// Prints that the cluster has lost its quorum, if a node still responds and reports that. The table of scopes is
+/// omitted, because that node's data is stale.
 async fn show_lost_quorum(context: &mut Context) {
     let client = context.client.clone().within(LOCAL_VIEW_TIMEOUT);
     let Ok(mut view) = client.get::<StatusResponse>("/v1/status?consistency=stale").await else {

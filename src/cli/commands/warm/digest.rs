@@ -9,13 +9,13 @@ use cryptorun_view::render::table::Table;
 use cryptorun_view::workers::resolve_scope;
 use std::time::{Duration, Instant};
 
-/// How long to wait for all copies to reach the same position.
+/// How long to wait for all regions' copies to reach the same log position.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub struct Digest {
-    /// Group of the scope
+    /// Scope group, such as global in warm/global
     #[arg(long, default_value = "global", value_parser = cryptorun_view::args::warm_group)]
     group: String,
 }

@@ -32,7 +32,7 @@ pub struct Get {
     /// Venue [default: kraken]
     #[arg(long)]
     venue: Option<String>,
-    /// 1m, 5m, 15m, 1h, 4h or 1d; includes imported history
+    /// Candle interval: 1m, 5m, 15m, 1h, 4h or 1d; includes imported history
     #[arg(long, conflicts_with = "min_position")]
     interval: Option<Interval>,
     /// Group of the symbol's scope
@@ -49,7 +49,7 @@ pub struct Get {
     /// Maximum number of rows per symbol: the latest, or with --interval and --since the first [default: 20, or all with --interval and --since]
     #[arg(long)]
     limit: Option<u32>,
-    /// Wait for this position from an earlier response
+    /// Wait until the copy has reached this log position, taken from an earlier response
     #[arg(long, value_name = "N")]
     min_position: Option<u64>,
     /// Refuse data older than this
@@ -111,7 +111,7 @@ async fn read_whole(worker: &Client, path: &str) -> Result<DataCandles, Failure>
     serde_json::from_slice(&body).map_err(|error| incomplete(error.to_string()))
 }
 
-/// Returns the label for an incomplete row. Workers before 0.4.0 give no reason.
+/// Returns the label for a candle that may lack trades. `reason` is empty if the worker is older than release 0.4.0.
 pub(super) fn incomplete_label(reason: &str) -> String {
     if reason.is_empty() { "incomplete".to_owned() } else { format!("incomplete: {reason}") }
 }

@@ -23,14 +23,14 @@ pub struct Scan {
     /// Maximum number of rows
     #[arg(long, default_value_t = 20)]
     limit: u32,
-    /// Group of the scope
+    /// Scope group, such as global in warm/global
     #[arg(long, default_value = "global", value_parser = cryptorun_view::args::warm_group)]
     group: String,
     #[command(flatten)]
     copy: CopyArgs,
 }
 
-/// Normalizes a factor name or column title. The worker validates the result.
+/// Converts a `--sort` value, such as `24h` or `rvol`, to the name of a factor. The worker validates that name.
 fn factor(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(match text.trim().to_lowercase().replace('-', "_") {
         name if name == "rvol" => "relative_volume".to_owned(),

@@ -17,7 +17,7 @@ use std::path::Path;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupLine {
-    /// The header line. Its records and audit entries are stored in separate lines.
+    /// The header line. The backup's state records and audit entries follow on their own lines.
     CryptorunBackup(Box<Backup>),
     /// An audit entry; the oldest comes first.
     Audit(AuditEntry),

@@ -21,7 +21,7 @@ use std::sync::atomic::AtomicU64;
 
 /// Maximum number of unreadable rows reported individually; the rest are only counted.
 const MAX_REPORTED_ERRORS: usize = 10;
-/// Reading stops after this many unreadable rows, unless they are skipped.
+/// Reading stops after this many unreadable rows, unless `--skip-unreadable` is given.
 const UNREADABLE_MAX: u64 = 100_000;
 
 /// Selects the archive members and rows to import.
@@ -99,14 +99,15 @@ impl ValidatedInput {
 }
 
 impl FileReport {
-    /// Returns whether the file can be imported. With `skips`, unreadable rows are allowed if any row is readable.
+    /// Returns whether the file can be imported. If `skips` is set (`--skip-unreadable`), unreadable rows are allowed
+    /// as long as one row is readable.
     pub fn is_readable(&self, skips: bool) -> bool {
         self.refusals.iter().all(|it| skips && it.line.is_some() && self.rows > 0)
     }
 
     fn record_error(&mut self, refused: ImportError) {
         self.refused += u64::from(refused.line.is_some());
-        // Report errors that the same option would fix only once.
+        // Errors with the same hint are fixed by the same option, so only the first of them is reported.
         let is_duplicate =
             self.refusals.iter().any(|it| it.hint.is_some() && it.hint == refused.hint);
         if refused.line.is_none() || self.refusals.len() < MAX_REPORTED_ERRORS && !is_duplicate {
@@ -174,7 +175,8 @@ pub fn check(
     (all.into_iter().map(of).collect(), runs)
 }
 
-/// Reads all rows into `report`. Returns their time order if they have no trade ids.
+/// Reads all rows and records their counts and errors in `report`. For rows without trade ids, returns the order in
+/// which they are sorted by time.
 fn scan_rows(
     mut rows: ImportReader<'_>,
     filter: &InputFilter,
@@ -224,7 +226,8 @@ fn scan_rows(
     .map_err(to_import_error)
 }
 
-/// Reads a file again and passes its batches to `to`, stopping early if `to` returns false.
+/// Reads a validated file again and passes its rows in batches to the callback `to`. Stops early if the callback
+/// returns false.
 pub fn send(
     source: &ValidatedInput,
     options: &ImportOptions,
@@ -239,7 +242,7 @@ pub fn send(
             let trade = match row {
                 Ok(ImportRow { trade, .. }) => trade,
                 Err(refused) if refused.line.is_none() => return Err(refused),
-                Err(_) => continue, // Already reported by the validation pass.
+                Err(_) => continue, // The validation pass has already reported this unreadable row.
             };
             if !out(collector.add(trade).map_err(to_import_error)?) {
                 return Ok(());

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long another worker may take to become the writer.
+/// How long to keep retrying while the cold scope moves to another worker.
 const HOLDER_CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -55,7 +55,7 @@ impl ColdHolderClient {
             let is_transient = match &failure {
                 Failure::Refused(problem) => problem.name() == "not_the_writer",
                 Failure::Unreachable { .. } => self.has_answered,
-                // The scope has no holder.
+                // A `Check` failure means that the scope has no holder at the moment, so retry.
                 Failure::Check { .. } => true,
                 _ => false,
             };
