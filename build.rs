@@ -10,12 +10,14 @@ fn main() {
 }
 
 fn commit() -> Option<String> {
-    // A source archive may be unpacked inside an unrelated repository.
+    // Ignore Git unless this folder is the repository's root, because a source archive may be unpacked inside an
+    // unrelated repository.
     git(&["rev-parse", "--show-prefix"]).filter(String::is_empty)?;
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
     for name in ["HEAD"].into_iter().chain(branch.as_deref()) {
         let path = git(&["rev-parse", "--git-path", name])?;
-        // A packed branch has no file until its next commit, and a missing path would rerun this script every time.
+        // Watch the nearest path that exists. A branch in Git's `packed-refs` has no file of its own until its next
+        // commit, and Cargo reruns this script on every build if a watched path is missing.
         let watched = Path::new(&path).ancestors().find(|it| it.exists())?;
         println!("cargo::rerun-if-changed={}", watched.display());
     }

@@ -101,7 +101,8 @@ impl<'a> BackupCommand<'a> {
             );
             Failure::usage_hint("no place for backups is set", hint)
         })?;
-        // The worker could not use files that another user has created.
+        // Only the owner of the data folder may run this command, because the worker could not use files that another
+        // user has created.
         if std::fs::metadata(&settings.data)
             .is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw())
         {
@@ -118,8 +119,9 @@ impl<'a> BackupCommand<'a> {
 
     /// Takes a backup.
     ///
-    /// The cluster state is saved first, because a restored cluster grants no lease to a copy that is older than it
-    /// expects. If that fails, the data is still saved, but the backup is not marked complete.
+    /// The cluster's state is saved before the worker's data, because a restored cluster grants no lease to a copy of
+    /// the data that is older than the cluster expects. If saving the cluster's state fails, the data is still saved,
+    /// but the backup is not marked complete.
     fn create(&mut self, data_only: bool) -> Result<(), Failure> {
         let file = self.backups.cluster_state_file().map_err(io_failure)?;
         let state = match data_only {

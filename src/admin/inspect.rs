@@ -46,7 +46,7 @@ struct Process<'a> {
     listeners: [(&'static str, SocketAddr); 3],
 }
 
-/// Checks settings files against each other and against their certificates. The files may be for other hosts.
+/// Checks settings files against each other and against their certificates. The files need not belong to this host.
 pub fn check_files(paths: &[PathBuf]) -> Vec<Finding> {
     let settings = Settings::read(paths);
     let mut findings = consistency::check(&settings);

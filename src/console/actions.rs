@@ -19,7 +19,8 @@ use serde::Deserialize;
 #[serde(rename_all = "snake_case")]
 pub enum FormAction {
     Approve,
-    /// Approves several promotions. Their ids are separated by spaces, and their facts are a JSON array.
+    /// Approves several promotions. The form's `id` field lists their ids, separated by spaces, and its `facts` field
+    /// is a JSON array with the evidence that the page showed for each promotion.
     ApproveAll,
     Deny,
     Cancel,
@@ -41,7 +42,7 @@ pub struct Submission {
 }
 
 impl Submission {
-    /// Sends the change. Returns its log index, and the page that shows the result.
+    /// Sends the form's action to the cluster. Returns the log index of the change, and the page that shows the result.
     pub async fn send(
         &self,
         page: &PageAddress,
@@ -82,14 +83,16 @@ impl Submission {
 
     async fn check_promotion(&self, id: PromotionId, client: &Client) -> Result<(), Failure> {
         let now: PromotionStatus = client.get(&format!("/v1/promotions/{id}")).await?;
-        // In all other cases the cluster itself rejects the approval and gives the reason.
+        // Only a promotion that waits for approval needs this check. For any other promotion, the cluster itself
+        // rejects the approval and gives the reason.
         if let (State::Waiting, Some(decision)) = (&now.promotion.state, &now.decision) {
             self.ensure_unchanged(decision, client).await?;
         }
         Ok(())
     }
 
-    /// Approves several promotions, after checking that the facts of all of them are unchanged.
+    /// Approves several promotions, after checking that the evidence for none of them has worsened since the page
+    /// showed it.
     async fn approve_all(
         &self,
         client: &Client,
@@ -110,7 +113,8 @@ impl Submission {
         last.ok_or_else(missing_facts)
     }
 
-    /// Requests a promotion. A request counts as its author's approval, so the facts are checked as for an approval.
+    /// Requests a promotion. A request counts as its author's approval, so this first repeats the dry run, and fails if
+    /// the plan has changed or the evidence has worsened since the page showed it.
     async fn request(&self, page: &PageAddress, client: &Client) -> Result<Accepted, Failure> {
         let dry_run = move_request(page)?;
         let now: DryRun = client.ask("/v1/promotions", &dry_run).await?;

@@ -1,7 +1,8 @@
-//! The evidence that a page displayed, which its form sends back with an approval.
+//! The evidence for a promotion that a page displayed. The page's form sends this evidence back with an approval.
 //!
-//! The cluster binds approvals to the facts of the request. This module also checks the facts that only this user saw:
-//! the warnings, the target's validation results, and a loss that was smaller than the approved maximum.
+//! The cluster voids approvals if the conditions recorded with the promotion request change. This module also detects
+//! changes in what only this user saw: the warnings, the target region's validation results, and a possible data loss
+//! that was displayed as smaller than the approved maximum.
 
 use cryptorun_core::model::checks::{Check, CheckStatus};
 use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
@@ -31,12 +32,13 @@ impl Facts {
         Self { plan: decision.plan.hash(), loss: decision.loss.clone(), verdicts }
     }
 
-    /// Encodes the facts as JSON for a hidden form field.
+    /// Encodes the displayed evidence as JSON for a hidden form field.
     pub fn encode(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Returns the changes since these facts were displayed, ignoring a smaller loss or a check that began to pass.
+    /// Returns how the current evidence differs from the evidence that was displayed. Improvements are ignored: a
+    /// smaller data loss, or a check that now passes.
     pub fn differences(&self, decision: &Decision, status: &Status) -> Vec<Difference> {
         let (now, tier) = (Self::of(decision, status), decision.scope.tier);
         let mut found = Vec::new();
@@ -61,12 +63,13 @@ impl Facts {
     }
 }
 
-/// Returns the target copy's validation results, except failures caused only by the scope having no writer.
+/// Returns the validation results of the data in the promotion's target region, except for checks that fail only
+/// because the scope has no writer.
 pub fn target_checks<'a>(decision: &Decision, status: &'a Status) -> Vec<&'a CheckStatus> {
     split_checks(decision, status).1
 }
 
-/// Returns whether the target lags only because the scope has no writer.
+/// Returns whether a check of the promotion's target region fails only because the scope has no writer.
 pub fn waits_for_writer(decision: &Decision, status: &Status) -> bool {
     !split_checks(decision, status).0.is_empty()
 }

@@ -1,7 +1,7 @@
 //! Admits only requests from the user's own browser.
 //!
-//! The token is the first segment of every path. A cookie would also be sent to every other server on this host,
-//! whatever its port.
+//! The access token is the first segment of every URL path. It is not kept in a cookie, because browsers would also
+//! send a cookie to every other server on this host, whatever its port.
 
 use axum::extract::{Request, State};
 use axum::http::uri::Authority;

@@ -16,15 +16,15 @@ use tokio::sync::watch;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout for reading from a node. It allows for a TLS handshake and a quorum read across an ocean.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// The age at which a node's view is stale. It exceeds the time to poll a node without a quorum, which first waits for
-/// `READ_TIMEOUT`.
+/// The age at which a node's last response counts as stale. It is longer than one poll of a node without a quorum,
+/// because such a poll first waits for `READ_TIMEOUT`.
 const STALE_AFTER: Duration = Duration::from_secs(5);
-/// To avoid flicker, the first endpoint is shown unless its view is this much older than another node's.
+/// To avoid flicker, pages show the first node's response unless it is this much older than another node's.
 const PREFERENCE_MARGIN: Duration = Duration::from_millis(1_200);
 
 /// One node's view of the cluster.
 pub struct NodeSnapshot {
-    /// A client of the node that responded.
+    /// An API client for the node that this snapshot came from.
     pub client: Client,
     pub status: Status,
     pub regions: Vec<RegionStatus>,
@@ -41,7 +41,8 @@ impl NodeSnapshot {
         self.status.at.consistency != Consistency::Stale
     }
 
-    /// Returns whether the user has `role` for a promotion. Only selects buttons; the cluster enforces roles.
+    /// Returns whether the user has `role` for a promotion. The result only decides which buttons to show; the cluster
+    /// enforces the roles.
     pub fn has_role(&self, role: Role, promotion: &Promotion) -> bool {
         let user = Person { grants: self.me.grants.clone() };
         user.has_role(role, Some(&promotion.scope), Some(&promotion.to))
@@ -136,14 +137,14 @@ impl Monitor {
         self.cluster.borrow().clone()
     }
 
-    /// Returns a client of all nodes that tries the responsive ones first.
+    /// Returns an API client that can use every node, and tries the responsive nodes first.
     pub fn client(&self) -> Client {
         let mut nodes = self.cluster().nodes;
         nodes.sort_by_cached_key(|node| (!node.is_confirmed(), node.reading.age()));
         (self.connect)(nodes.into_iter().map(|node| node.endpoint).collect())
     }
 
-    /// Waits briefly until the shown view includes a log index.
+    /// Waits briefly until the displayed cluster state includes the log entry at `index`.
     pub async fn wait_for(&self, index: u64) {
         let mut cluster = self.cluster.subscribe();
         let includes =
@@ -166,8 +167,8 @@ impl Monitor {
     }
 }
 
-/// Reads one node's view. Only the status needs a quorum read: after it the node is caught up, so the other reads can
-/// be local.
+/// Reads the cluster state from one node. Only the first request, for the status, is confirmed by a quorum. That
+/// request brings the node up to date, so the other requests can use the node's local state.
 async fn read(client: &Client) -> Result<NodeSnapshot, Failure> {
     let status: Status = match client.get("/v1/status").await {
         Err(Failure::Unreachable { .. }) => client.get("/v1/status?consistency=stale").await?,

@@ -16,7 +16,7 @@ impl ViewKind {
     pub const ALL: [Self; 5] =
         [Self::Overview, Self::Approvals, Self::Promotion, Self::Data, Self::Audit];
 
-    /// Returns the path below the token. All links are relative, so pages never contain the token.
+    /// Returns the view's URL path after the access token. All links are relative, so pages never contain the token.
     pub fn path(self) -> &'static str {
         match self {
             Self::Overview => "",

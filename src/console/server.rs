@@ -86,7 +86,7 @@ async fn show(console: Arc<Console>, page: PageAddress, headers: HeaderMap) -> R
     }
 }
 
-/// Sends the page whenever it changes, and a heartbeat otherwise.
+/// Streams the rendered page as an event whenever its content changes, and sends heartbeat events in between.
 fn updates(
     console: Arc<Console>,
     page: PageAddress,

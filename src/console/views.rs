@@ -1,7 +1,7 @@
 //! Renders pages. `maud` escapes every value, and the wording comes from the command line's `render` module.
 //!
-//! The script replaces a page's content in place. An element that holds a control has an `id`, so that it keeps its
-//! focus and input when the elements around it change.
+//! The console's JavaScript updates a page's content in place. Every element that contains a form control has an `id`,
+//! so that the control keeps its focus and input when the elements around it change.
 
 mod approvals;
 mod audit;

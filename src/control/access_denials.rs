@@ -21,7 +21,8 @@ use tokio::sync::{Notify, mpsc};
 const WINDOW: Duration = Duration::from_secs(60);
 const MAX_PER_WINDOW: usize = 10;
 const MAX_PENDING: usize = 256;
-/// Number of tracked identities at which expired windows are evicted. A cluster has fewer identities.
+/// When this many identities are tracked, those whose rate-limit window has expired are evicted. A real cluster has
+/// fewer identities.
 const IDENTITIES_MAX: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,7 +39,7 @@ struct State {
     waiting: VecDeque<TurnedAway>,
 }
 
-/// One identity's denials in its current window.
+/// One identity's access denials in its current rate-limit window.
 struct RecentDenials {
     since: BootTime,
     recorded: BTreeSet<(String, String)>,

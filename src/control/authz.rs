@@ -94,7 +94,8 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             }
             _ => Err(ApiError::not_allowed(actor, Role::Admin)),
         },
-        // The route admits readers for dry runs, but a real request needs an operator.
+        // The HTTP route also admits the reader role, for dry runs, but a real promotion request needs the operator
+        // role.
         Command::RequestPromotion(c) => {
             check(actor, machine, Permission::Role(Role::Operator), Some(&c.scope), Some(&c.to))
         }
@@ -122,7 +123,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         Command::Reconcile(c) => {
             about(const { route("post", "/v1/reconciliations") }, Some(&c.scope))
         }
-        // The required role depends on the kind of change, and some kinds have their own route.
+        // The required role depends on the kind of rule change, and some kinds have their own HTTP route.
         Command::ProposeRules(c) => check_role_everywhere(machine, actor, c.change.proposer_role()),
         Command::ApproveRules(_) => needs(const { route("post", "/v1/rules/{id}/approve") }),
         Command::DenyRules(_) => needs(const { route("post", "/v1/rules/{id}/deny") }),
@@ -149,7 +150,8 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             Actor::Node(_) => Ok(()),
             _ => Err(ApiError::forbidden(format!("{actor} is not a node"))),
         },
-        // A user submits the result of a driver test. The state machine tells it apart from a real delivery.
+        // A user may submit this command to record the result of testing a notification driver. The state machine
+        // distinguishes a test from a real delivery.
         Command::NotificationResult(_) if matches!(actor, Actor::Person(_)) => {
             needs(const { route("post", "/v1/notify/test") })
         }
@@ -179,7 +181,8 @@ pub(crate) fn check_route(machine: &Machine, actor: &Actor, route: &Route) -> Ap
     }
 }
 
-/// Requires the session's own worker or service. The same id in another region is another owner.
+/// Checks that the actor is the worker or service that owns the session. An actor with the same id in another region is
+/// not the owner.
 fn check_session_owner(
     machine: &Machine,
     actor: &Actor,
@@ -195,7 +198,8 @@ fn check_session_owner(
     let (of, id) = split_worker_name(name);
     let elsewhere = of.zip(region).is_some_and(|(of, region)| of != region.as_str());
     if id == owner && !elsewhere {
-        // A service without any grant must not fill the log with refused commands.
+        // Reject a service that is granted no scope here, so that it cannot fill the log with commands that the state
+        // machine would refuse.
         return match session.application().filter(|_| !machine.is_granted_a_scope(owner)) {
             Some((scope, _)) => {
                 Ok(machine.may_hold(owner, &scope, &of.unwrap_or_default().into())?)
@@ -223,7 +227,7 @@ fn check_role_everywhere(machine: &Machine, actor: &Actor, role: Role) -> ApiRes
     require_user(actor, role)
 }
 
-/// Rejects any actor but a human user, naming `role` as missing.
+/// Fails unless the actor is a human user. The error says that the actor lacks `role`.
 fn require_user(actor: &Actor, role: Role) -> ApiResult<()> {
     match actor {
         Actor::Person(_) => Ok(()),

@@ -29,7 +29,7 @@ pub enum Permission {
     Any,
     /// A user or service with at least this role. Workers are rejected.
     Role(Role),
-    /// At least this role, a worker, or a service that is granted an application scope.
+    /// A caller with at least this role, any worker, or a service that is granted an application scope.
     RoleOrWorker(Role),
     /// A worker, acting on its own session.
     Worker,
@@ -67,7 +67,8 @@ impl Caller {
         }
     }
 
-    /// Like [`Self::operator`], but fails for a caller that is not a human user, naming `role` as missing.
+    /// Like [`Self::operator`], but fails if the caller is not a human user. The error says that the caller lacks
+    /// `role`.
     pub fn require_user(&self, role: Role) -> ApiResult<&OperatorId> {
         self.operator().ok_or_else(|| ApiError::not_allowed(&self.actor, role))
     }

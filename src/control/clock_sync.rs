@@ -50,7 +50,8 @@ pub(crate) fn is_clock_wrong(machine: &Machine, region: &RegionName) -> bool {
     offset(machine, region).is_some_and(|it| it.lower_bound_ms() > CLOCK_CRITICAL_MS)
 }
 
-/// Returns the text of a confirmed diagnosis that the `own` region's clock is wrong enough to page.
+/// Returns the description of a confirmed clock fault in the region `own`, if the fault is severe enough to page an
+/// operator.
 fn own_clock_fault(found: &[Diagnosis], own: &RegionName) -> Option<String> {
     let is_ours = |class: &Class| matches!(class, Class::ClockBad { region } if region == own);
     let bad = found

@@ -1,11 +1,11 @@
 //! The leader's control loop: advances promotions, regrants leases and requests failovers.
 //!
-//! [`advance`] computes the next commands from the state machine alone, so a new leader continues where the old one
+//! [`advance`] computes the next commands from the state machine alone, so a new leader continues where the old leader
 //! stopped, and a duplicate command is refused. The loop remembers only pending and recently refused commands, to avoid
 //! repeating them immediately.
 //!
-//! During a promotion, commands that follow from a report are proposed as soon as the report is appended, without
-//! waiting for its commit (`steps::plan_ahead`).
+//! During a promotion, a worker's status report can enable the next steps. Their commands are proposed as soon as the
+//! report is appended to the log, without waiting for the report to commit (`steps::plan_ahead`).
 
 use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
 use cryptorun_core::controller::steps::{advance, is_under_way, plan_ahead};
@@ -78,7 +78,8 @@ async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible
             });
             (commands, is_under_way(machine))
         });
-        // Propose without waiting: the commands are appended in order, so a chain of steps needs one commit.
+        // Propose all commands without waiting for each to commit. They are appended in order, so consecutive promotion
+        // steps can share one commit.
         for command in commands {
             memory.pending.insert(dedup_key(&command));
             under_way.push(propose(log, command));
@@ -177,12 +178,13 @@ fn all_commands(machine: &Machine) -> Vec<Command> {
     commands
 }
 
-/// Returns a command for each region whose link state has changed. A lost region is isolated. Once it reports again it
-/// is reconciling, and it is connected when its workers' backlog is small and their copies are verified.
+/// Returns a command for each region whose connection state has changed. A lost region becomes "isolated". When the
+/// region sends reports again, it becomes "reconciling". It becomes "connected" once its workers' replication backlog
+/// is small and their copies are verified.
 fn link_commands(machine: &Machine) -> Vec<Command> {
     /// The normal amount of data in transit. A region with a larger backlog is still catching up.
     const CAUGHT_UP_BACKLOG_BYTES: u64 = 1 << 20;
-    /// A reconciling region that makes no progress for this long counts as isolated again.
+    /// A region that is catching up after an outage counts as isolated again if it makes no progress for this long.
     const RECONCILE_STALL_TIMEOUT: Millis = Millis::mins(10);
     let is_lost = |region: &RegionName| {
         region_lost(machine, region).is_some_and(|diagnosis| diagnosis.confirmed)

@@ -1,12 +1,14 @@
-//! Failure detector: reports this region's observations of the other regions through the log.
+//! The failure detector. It writes this region's observations of the other regions to the log, as periodic reports.
 //!
-//! It observes two paths, because one alone is not enough evidence: the control path (probes between nodes) and the
-//! data path (workers' reports about other regions). It only collects facts, which `diagnose` interprets.
+//! It observes two network paths, because one path alone is not enough evidence: the control path (probes between
+//! nodes) and the data path (connections between workers). It only collects observations, which `diagnose` interprets.
 //!
 //! Invariants:
-//!  1. It reports at most once a second, and at least every [`REPORT_INTERVAL`] or half of `limits.report_fresh`.
-//!  2. An uncommitted report is still written to the history, which keeps the isolated side's view of a partition.
-//!  3. A node reports its own stalls, and does not count them as silence from other nodes.
+//!  1. The detector reports at most once a second, and at least every [`REPORT_INTERVAL`] or half of
+//!     `limits.report_fresh`.
+//!  2. A report that is not committed is still written to the on-disk history, which thus keeps the isolated side's
+//!     view of a partition.
+//!  3. A node reports the times when its own process was stalled, and does not count them as silence from other nodes.
 
 mod probes;
 mod stalls;
@@ -32,16 +34,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use unsent::UnsentReports;
 
-/// How often the other nodes are probed, and the shortest time between two reports.
+/// How often the other nodes are probed. This is also the shortest time between two health reports from this node.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest time between two reports while nothing changes.
+/// The longest time between two health reports from this node while nothing changes.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// If the last applied entry is older than this, this node has fallen behind, because workers renew more often.
+/// If the last applied log entry is older than this, this node has fallen behind, because workers' session renewals add
+/// entries more often.
 const CURRENT_STATE_AGE_MAX: Millis = Millis::secs(5);
-/// A proposal that takes longer is abandoned, because the next report replaces it.
+/// The time limit for committing a health report. A slower proposal is abandoned, because the next report replaces it.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Probes and reports until the log stops.
+/// Probes the other nodes and proposes this region's health reports until the log stops.
 #[boxed]
 pub async fn detect(service: Service) {
     let stalls = Stalls::default();
@@ -76,7 +79,8 @@ async fn probe_and_report(service: &Service, stalls: &Stalls) {
         });
         if let Some(report) = report {
             let summary = ReportSummary::of(&report);
-            // Report every round during an outage, because decisions wait for its duration to reach a threshold.
+            // During an outage, send a report after every round of probes, because failover decisions wait for the
+            // reported duration of the outage to reach a threshold.
             let due = last.as_ref().is_none_or(|(at, known)| {
                 *known != summary || summary.any_path_down || clock.boot() - *at >= every
             });
@@ -123,7 +127,7 @@ fn report_interval(machine: &Machine) -> Duration {
     fresh.map_or(REPORT_INTERVAL, |fresh| REPORT_INTERVAL.min(fresh.to_duration() / 2))
 }
 
-/// Builds this region's report. Returns `None` before the cluster is initialized.
+/// Builds this region's health report. Returns `None` before the cluster is initialized.
 fn build_report(
     service: &Service,
     machine: &Machine,
@@ -138,7 +142,8 @@ fn build_report(
         .filter(|session| session.region == *own)
         .map(|session| (session, machine.now().log.since(session.renewed_at)))
         .collect();
-    // A node that has fallen behind has only old worker reports, so it must not report their feeds as down.
+    // A node that is behind on the log sees only old reports from its workers, so it must not conclude that their venue
+    // feeds are down.
     let is_current = wall.since(machine.now().wall) <= CURRENT_STATE_AGE_MAX;
     let mut feeds = workers::best_feeds(&workers);
     feeds.retain(|_, feed| feed.live || is_current);
@@ -155,13 +160,13 @@ fn build_report(
     })
 }
 
-/// The parts of a report whose change triggers an early report.
+/// The key values of a region's health report. If one of them changes, the next report is sent early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ReportSummary {
     up: Vec<(RegionName, bool, bool)>,
     feeds: Vec<(String, bool)>,
     disk: DiskState,
-    /// Whether any control or data path is down.
+    /// Whether any connection to another region is down, between nodes or between workers.
     any_path_down: bool,
 }
 
@@ -182,7 +187,7 @@ impl ReportSummary {
     }
 }
 
-/// Proposes a report, and appends it to the history whether or not it is committed.
+/// Proposes a region's health report, and appends the report to the on-disk history whether or not it is committed.
 async fn propose(service: &Service, report: RegionReport) -> OwnReport {
     let region = service.region().clone();
     let command = Command::Report(Report { region: region.clone(), report: report.clone() });
@@ -200,7 +205,7 @@ async fn propose(service: &Service, report: RegionReport) -> OwnReport {
     };
     let own = OwnReport { region, report, committed };
     let line = HistoryLine { at: own.report.wall, what: LineBody::Report(Box::new(own.clone())) };
-    // The recorder logs failures to write the history.
+    // Ignore the error, because the `recorder` task already logs failures to write the history.
     let _ = service.deps().history.append(&line);
     own
 }

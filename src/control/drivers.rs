@@ -24,7 +24,8 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Limit from connecting to the response. Shorter than the request timeout of a client that tests a driver.
+/// The time limit of a delivery, from connecting until the response. It is shorter than the request timeout of a client
+/// that tests a driver.
 pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(7);
 /// Prefix of a driver URL that names a local file with the real URL, which may be secret.
 const FILE_SCHEME: &str = "file://";

@@ -13,12 +13,13 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The result of the last poll, by process.
+/// The certificate expiry dates from the last poll, by process.
 #[derive(Default)]
 pub(crate) struct Expiries(Mutex<Vec<(String, Vec<Expiry>)>>);
 
 impl Expiries {
-    /// Returns one line for each expiry that is due for renewal, with the processes that it affects.
+    /// Returns one warning for each certificate, CA or revocation list that is due for renewal, naming the affected
+    /// processes.
     pub fn warnings(&self, now: WallTime) -> Vec<String> {
         let known = lock(&self.0);
         let mut due: BTreeMap<String, Vec<&str>> = BTreeMap::new();
@@ -33,7 +34,8 @@ impl Expiries {
     }
 }
 
-/// Polls all nodes and workers. A process that does not answer is left to the failure detector.
+/// Polls all nodes and workers for their certificates' expiry dates. A process that does not respond is skipped,
+/// because the failure detector reports it.
 #[boxed]
 pub(crate) async fn poll(service: Service, workers: HttpsClient) {
     loop {

@@ -89,7 +89,7 @@ async fn holder(State(service): State<Service>, Query(query): Query<HolderQuery>
         return (StatusCode::BAD_REQUEST, "scope must be like warm/global\n").into_response();
     };
     let region = service.region().clone();
-    // Without a quorum, a lease that looks live here may already belong to another region.
+    // Without a quorum, a lease that this node still sees as valid may already belong to another region.
     let partitioned = service.partition().partition_mode;
     let holder = service.read_machine(|machine, _| {
         let scope = machine.scopes().get(&id)?;
@@ -129,7 +129,7 @@ async fn lag(State(service): State<Service>, Query(query): Query<LagQuery>) -> R
                 let sinks = views::sinks(machine, scope, wall);
                 sinks.get(&region).and_then(|sink| sink.reported.and(sink.age))
             })
-            // A sink that reports nothing is worse than any age.
+            // A sink that reports no data counts as having the largest possible lag.
             .map(|age| age.unwrap_or(Millis(u64::MAX)))
             .max()
     });
@@ -171,13 +171,13 @@ async fn metrics(State(service): State<Service>) -> Response {
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], service.deps().metrics.render()).into_response()
 }
 
-/// Returns how long the quorum must be lost before partition mode begins: two election timeouts.
+/// Returns how long this node must be without a quorum before it considers itself partitioned: two election timeouts.
 fn partition_mode_delay(machine: &Machine) -> Millis {
     machine.timing().map_or(Millis::secs(5), |timing| Millis(timing.election_max.0 * 2))
 }
 
 impl Service {
-    /// Returns whether this node is in partition mode, and for how long.
+    /// Returns whether this node considers itself partitioned because it has no quorum, and for how long.
     pub fn partition(&self) -> PartitionState {
         // Call this outside `read_machine`, because the log may hold a lock during that closure.
         let lost = self.log().quorum_lost_for();

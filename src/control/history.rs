@@ -36,7 +36,7 @@ pub const DAYS_MAX: usize = 90;
 const DIR: &str = "history";
 const DAY_MS: u64 = 86_400_000;
 const READ_BUFFER_BYTES: usize = 1 << 20;
-/// The keys that follow the timestamp in a delta-encoded line.
+/// This JSON key, or the one in [`RECORD_CHANGES_KEY`], follows the timestamp in a delta-encoded line.
 const REPORT_CHANGES: &[u8] = b",\"report_changes\":";
 const CHANGES: &[u8] = b",\"changes\":";
 
@@ -51,9 +51,9 @@ pub struct HistoryLine {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LineBody {
-    /// This node's own report.
+    /// A health report that this node made about its region.
     Report(Box<OwnReport>),
-    /// Another node's uncommitted report, received after the quorum returned.
+    /// A health report that another node could not commit, and sent to this node after the quorum returned.
     Late(Box<OwnReport>),
     /// State machine records that have changed. The first such line in a file has all records.
     Records(Box<Records>),
@@ -100,7 +100,7 @@ impl LineHeader {
     }
 }
 
-/// A region's report, as recorded by the node that made it.
+/// A region's health report, as recorded by the node that made it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnReport {
     pub region: RegionName,
@@ -154,7 +154,7 @@ pub struct ReportHistory {
     disk: Arc<dyn Disk>,
     bytes_max: u64,
     current: Mutex<Option<OpenDay>>,
-    /// Aborts reads in progress.
+    /// Cancelling this token aborts the history reads that are in progress.
     cancel: CancellationToken,
 }
 
@@ -164,7 +164,7 @@ struct OpenDay {
     end: u64,
     /// Whether a full snapshot has been written since the file was opened.
     has_snapshot: bool,
-    /// The base against which the next line is delta-encoded.
+    /// The previously written values, against which the next line is delta-encoded.
     delta_base: DeltaBase,
 }
 
@@ -276,7 +276,7 @@ impl ReportHistory {
             plain.strip_suffix(".jsonl").map(str::to_owned)
         };
         let mut days: Vec<String> = names.iter().filter_map(day).collect();
-        days.dedup(); // A day has two files if the clock went back after it was compressed.
+        days.dedup(); // Remove duplicates: a day has two files if the clock was set back to that day after its file was compressed.
         Ok(days)
     }
 
@@ -292,7 +292,8 @@ impl ReportHistory {
     }
 
     /// Calls `each` for every readable line that `wanted` accepts in the days from `start` to `end`, oldest first.
-    /// Records are delta-encoded, so a caller that wants any must accept them from a full snapshot on.
+    /// State machine records are delta-encoded, so to read any of them, `wanted` must accept a full snapshot and all
+    /// record lines after it.
     pub fn read(
         &self,
         (start, end): (WallTime, WallTime),

@@ -32,7 +32,8 @@ use tokio::sync::watch;
 /// The number of reachable voters, and the total number of voters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Voters {
-    /// Voters that respond to the leader or, on a follower, that have recently reported through the log.
+    /// The number of reachable voters. The leader counts the voters that respond to it, and a follower counts those
+    /// with a recent health report in the log.
     pub up: u32,
     pub all: u32,
 }
@@ -71,24 +72,26 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError>;
     /// Waits until the local state machine is current enough for a read with this consistency.
     async fn read(&self, consistency: Consistency) -> Result<ReadInfo, RaftReadError>;
-    /// Calls `read` with the state machine and its applied index. This blocks applying, so `read` must be quick and
-    /// must not call the log. [`read_machine`] is more convenient.
+    /// Calls `read` with the state machine and its applied index. No entry can be applied during the call, so `read`
+    /// must be quick and must not call the log. [`read_machine`] is more convenient.
     fn with_machine(&self, read: &mut dyn FnMut(&Machine, u64));
     /// Watches the applied index.
     fn applied(&self) -> watch::Receiver<u64>;
-    /// Watches the index of the last entry that changed more than the time and the sessions' reports, so that a watcher
-    /// is not woken by every renewal.
+    /// Watches the index of the last entry that changed the state, not counting changes to the time or to the workers'
+    /// status reports. A watcher is therefore not woken by every session renewal.
     fn last_change(&self) -> watch::Receiver<u64>;
-    /// Subscribes to future changes of the records that `of` selects. Poll the result inside `with_machine`.
+    /// Subscribes to future changes of the state machine records for which `of` returns true. Poll the returned feed
+    /// inside `with_machine`.
     fn changes(&self, of: fn(&RecordKey) -> bool) -> ChangeFeed;
     /// Returns the entries that this node appended as leader and has neither applied nor abandoned, in log order. Call
-    /// it before reading the state machine: then no entry is missed, though some may appear in both.
+    /// this before reading the state machine, so that no entry is missed. An entry may then be both in the result and
+    /// already applied.
     fn in_flight(&self) -> InFlight;
     /// Watches the sequence number of the last entry added to [`Self::in_flight`].
     fn appended(&self) -> watch::Receiver<u64>;
     /// Watches the current leader and term.
     fn leadership(&self) -> watch::Receiver<Leadership>;
-    /// Returns the current LogTime, which only the leader knows.
+    /// Returns the current [`LogTime`], the cluster's elapsed time. Returns `None` unless this node is the leader.
     fn log_time(&self) -> Option<LogTime>;
     /// Returns how long this node has been without a quorum, or `None` if it has one.
     fn quorum_lost_for(&self) -> Option<Millis>;
@@ -97,7 +100,7 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     fn voters(&self) -> Voters;
     /// Returns the Raft members known to this node.
     fn members(&self) -> Vec<MemberView>;
-    /// Returns the nodes, including this one, that respond but do not count as voters.
+    /// Returns each node that responds but does not count as a voter, with the reason. This node may be among them.
     fn conditions(&self) -> BTreeMap<u64, NodeCondition>;
     /// Returns whether a membership change is in its joint consensus phase.
     fn is_joint_consensus(&self) -> bool;
@@ -116,7 +119,7 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     async fn audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>>;
     /// Hands leadership to another voter.
     async fn transfer_leader(&self, to: u64) -> Result<(), MemberError>;
-    /// Starts the cluster with these voters. Call it once, with empty disks.
+    /// Starts the Raft cluster with these voters. Call this only once, while the voters' disks are empty.
     async fn initialize(&self, voters: BTreeMap<u64, Member>) -> Result<(), MemberError>;
     /// Adds a non-voting member.
     async fn add_learner(&self, node: u64, at: Member) -> Result<(), MemberError>;

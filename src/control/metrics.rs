@@ -92,9 +92,11 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
         // The conversion to `f64` is exact below 2^53.
         metrics.authority_epoch.set([tier, group], epoch as f64);
         match views::lease_left(machine, scope) {
-            // A scope that stays in a drained region is expected to have no holder.
+            // A scope that is still assigned to a drained region is expected to have no holder, so no remaining lease
+            // time is exported.
             None if machine.silencing_drain(&scope.assigned).is_some() => {}
-            // An application scope is configured before its program is deployed.
+            // An application scope is configured before its program is deployed, so no remaining lease time is exported
+            // until the scope has had a holder.
             None if scope.id.is_application() && scope.history.is_empty() => {}
             None if machine.is_job(scope) => {}
             left => {
@@ -111,7 +113,7 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
         let sinks = views::sinks(machine, scope, wall);
         for region in &scope.policy.members {
             let Some(sink) = sinks.get(region) else { continue };
-            // A hot scope's log holds only heartbeats. Workers export the lag of its trades.
+            // Skip hot scopes, whose log holds only heartbeats. The workers export the lag of a hot scope's trades.
             if let Some(age) = sink.age.filter(|_| scope.id.tier != Tier::Hot) {
                 let labels = [tier, region.as_str(), scope.assigned.as_str()];
                 let worst = lags.entry(labels).or_default();
@@ -161,8 +163,8 @@ fn diagnoses(found: &[Diagnosis], metrics: &Metrics) {
     }
 }
 
-/// The finished steps and fenced writes seen at the last scrape. Counters grow by the difference, so they survive the
-/// pruning of a record and a worker that restarts its count.
+/// The finished promotion steps and the counts of writes rejected by fencing, as of the last scrape. Each counter grows
+/// by the difference from this baseline, so it stays correct when a record is pruned or a worker restarts its count.
 struct CounterBaseline {
     at: LogTime,
     steps: BTreeSet<StepEnd>,
@@ -207,7 +209,8 @@ impl CounterBaseline {
             let tier = promotion.scope.tier.as_str();
             let (from, to) = (promotion.from.as_str(), promotion.to.as_str());
             if end.failed {
-                // The `reason` label is the step name, which keeps cardinality bounded. The history has the full cause.
+                // The `reason` label is only the name of the failed step, which keeps the label's cardinality bounded.
+                // The promotion's history has the full cause.
                 metrics.replication_step_failures_total.inc([tier, from, to, end.step.as_str()]);
             } else {
                 metrics.replication_plan_steps_total.inc([tier, from, to]);

@@ -26,13 +26,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Escalation steps become due without any new log entry, so the loop must poll.
+/// How often to check for due notifications. Polling is needed because an escalation becomes due with time, without any
+/// new log entry.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT_DELIVERIES: usize = 8;
 const INITIAL_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Notifies while this node leads or has no quorum, until the log stops.
+/// Sends notifications while this node is the leader or has no quorum, until the log stops.
 #[boxed]
 pub async fn run(service: Service) {
     tokio::select! {
@@ -48,7 +49,8 @@ async fn while_leading(service: &Service) {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
-        // Losing leadership drops pending deliveries. The next leader retries those without a receipt.
+        // Losing leadership drops the pending deliveries. The next leader retries every delivery that the log does not
+        // record as successful.
         tokio::select! {
             () = async { tokio::join!(deliver_due_notices(service), reminder::remind(service)); } => {}
             changed = leadership.wait_for(|now| !now.may_propose) => {
@@ -64,7 +66,7 @@ async fn while_leading(service: &Service) {
 #[derive(Clone, Copy, Default)]
 struct DeliveryState {
     tries: u32,
-    /// The delivery succeeded, but its receipt may not be committed yet.
+    /// Whether the delivery succeeded. The log entry that records the success may not be committed yet.
     delivered: bool,
     not_before: BootTime,
 }
@@ -76,7 +78,8 @@ async fn deliver_due_notices(service: &Service) {
     let mut last_change = service.log().last_change();
     let mut incidents = incidents::IncidentTracker::default();
     loop {
-        // Record incidents first, so that a request caused by an incident does not send a separate page.
+        // Record incidents first, so that an approval request caused by an incident does not page the operators a
+        // second time.
         incidents.update(service).await;
         last_change.mark_unchanged();
         let now = service.boot_time();
@@ -87,7 +90,8 @@ async fn deliver_due_notices(service: &Service) {
             (due, is_recorded)
         });
         tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
-        // Hold back approval requests for one round if a newly confirmed incident is not recorded yet.
+        // Delay notices of approval requests until the next iteration if a newly confirmed incident is not in the log
+        // yet.
         for call in due.into_iter().filter(|it| is_recorded || it.notice.key.event != Event::Asked)
         {
             let before = tried.get(&call.key()).copied().unwrap_or_default();
@@ -110,7 +114,7 @@ async fn deliver_due_notices(service: &Service) {
     }
 }
 
-/// Makes one delivery attempt and proposes its receipt. Returns the new retry state.
+/// Makes one delivery attempt and proposes a log entry with the result. Returns the new retry state.
 async fn attempt_delivery(
     service: &Service,
     call: PendingDelivery,
@@ -128,7 +132,7 @@ async fn attempt_delivery(
         refused,
         ..NotificationResult::new(key.clone(), tries, why.as_deref())
     };
-    // A failure is recorded again when its cause changes.
+    // Record every success and refusal, but record a repeated failure only when its cause changes.
     if delivery.is_ok() || refused || call.failed != result.failed {
         let command = Command::NotificationResult(result);
         match service.log().propose(Proposal::new(Actor::Controller, command)).await {

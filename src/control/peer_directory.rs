@@ -32,7 +32,7 @@ pub struct AddressBook {
     candidates: Mutex<BTreeMap<u64, Member>>,
 }
 
-/// This host's own routes to the other nodes.
+/// The addresses at which this host reaches the other nodes, as configured in `node.yaml`.
 pub struct PeerRoutes {
     /// The nodes listed in `node.yaml`, by id.
     pub file: BTreeMap<u64, Member>,
@@ -41,7 +41,9 @@ pub struct PeerRoutes {
 }
 
 impl PeerRoutes {
-    /// Returns the addresses to try, in order: the node's in `node.yaml`, its region's there, and the member's own.
+    /// Returns the addresses to try for a node, in this order: the node's entry in `node.yaml`, the entry for its
+    /// region in `node.yaml`, and the address in `at`. The last is omitted if the region is reachable only through a
+    /// relay.
     fn target_for(&self, node: u64, at: &Member) -> PeerTarget {
         let node_route = self.file.get(&node);
         let region_route = self.file.values().find(|route| route.region == at.region);
@@ -62,7 +64,8 @@ impl AddressBook {
         Arc::new(Self { peers, own, routes, candidates: Mutex::default() })
     }
 
-    /// Follows the membership and the configured addresses until the node is gone.
+    /// Updates the peers' addresses whenever the Raft membership or the cluster configuration changes, until the node
+    /// stops.
     pub async fn follow(self: Arc<Self>, node: Arc<Node>) {
         let (mut members, mut changes) = (node.watch_members(), ReplicatedLog::last_change(&*node));
         let mut settled = None;
@@ -101,7 +104,8 @@ impl AddressBook {
         for node in known.into_iter().filter(|node| *node != self.own) {
             let member = members.nodes.get(&node);
             if let Some(at) = member.or(candidates.get(&node)).or(self.routes.file.get(&node)) {
-                // Raft's membership keeps the address from when the node joined.
+                // Prefer the address in the cluster configuration, because Raft's membership still has the address with
+                // which the node joined.
                 let raft = configured.get(&node).unwrap_or(&at.raft).clone();
                 let target = self.routes.target_for(node, &Member { raft, ..at.clone() });
                 self.peers.set_peer(node, Some(target));

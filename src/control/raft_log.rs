@@ -45,7 +45,8 @@ impl ReplicatedLog for Node {
         let all = self.members().voters.len();
         let up = match metrics.leader == Some(self.id()) {
             true => metrics.voters_up.len(),
-            // Only the leader is in contact with all voters. A follower counts their reports in the log.
+            // Only the leader is in contact with all voters. A follower instead counts the voters that have a recent
+            // health report in the log.
             false => {
                 let conditions = self.conditions();
                 self.with_machine(|machine| count_reporting_regions(machine, &conditions)).min(all)
@@ -194,7 +195,7 @@ impl ReplicatedLog for Node {
     }
 }
 
-/// Counts the regions whose node has reported recently and keeps up.
+/// Counts the regions whose node has a recent health report in the log and currently counts as a voter.
 fn count_reporting_regions(machine: &Machine, conditions: &BTreeMap<u64, NodeCondition>) -> usize {
     let (now, fresh) = (machine.now().log, machine.limits().report_fresh);
     let regions = machine.cluster().into_iter().flat_map(|cluster| &cluster.config.regions);

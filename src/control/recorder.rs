@@ -1,8 +1,9 @@
 //! Records state machine changes in [`crate::history`].
 //!
-//! Changes of phases, leases, promotions and links are written immediately. Positions and reports change with every
-//! renewal, so they are written every five seconds. Only the changed records are copied while applying is blocked, so
-//! the cost does not grow with the cluster's age.
+//! Changes to a scope's phase or lease, to a promotion, or to a region's connection state are written immediately.
+//! Replication positions and status reports change with every session renewal, so they are written every five seconds.
+//! Applying log entries is blocked only while the changed records are copied, so the cost does not grow with the
+//! cluster's age.
 
 use crate::history::{HistoryLine, LineBody, Records, ReportHistory};
 use crate::log::{ChangeFeed, ReplicatedLog, read_machine};
@@ -19,12 +20,12 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// How often non-urgent changes, such as positions and reports, are written.
+/// How often non-urgent changes, such as replication positions and status reports, are written to the history.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Records until the log stops.
+/// Writes state machine changes to the on-disk history until the log stops.
 pub async fn record(log: Arc<dyn ReplicatedLog>, platform: Platform, history: Arc<ReportHistory>) {
     let mut last_change = log.last_change();
     let mut unwritten = PendingChanges::of(log.changes(affects_decisions));
@@ -96,7 +97,7 @@ fn affects_decisions(key: &RecordKey) -> bool {
     matches!(key, Cluster | Region(_) | Session(_) | Scope(_) | Promotion(_))
 }
 
-/// Options for collecting the next line's records.
+/// Options that decide which state machine records go into the next line of the history file.
 #[derive(Clone, Copy)]
 struct FlushOptions {
     /// Non-urgent changes are due to be written.
@@ -105,7 +106,7 @@ struct FlushOptions {
     whole: bool,
 }
 
-/// Tracks the records that have changed since the last line.
+/// Tracks the state machine records that have changed since the last line was written to the history.
 struct PendingChanges {
     changes: ChangeFeed,
     /// Any record may have changed, so the next line must be a full snapshot.
@@ -128,7 +129,7 @@ impl PendingChanges {
         Self { changes, all: true, keys: BTreeSet::new(), scopes, links }
     }
 
-    /// Returns the records for the next line, or `None` if no change is urgent or due.
+    /// Returns the records for the next line of the history, or `None` if no change has to be written yet.
     fn take(&mut self, machine: &Machine, index: u64, options: FlushOptions) -> Option<Records> {
         let changed = self.changes.take();
         self.all |= changed.all;
@@ -146,7 +147,8 @@ impl PendingChanges {
         Some(if whole { Records::all(machine, index) } else { records(machine, index, keys) })
     }
 
-    /// Returns whether a record's change must be written immediately: a phase, lease, pause, promotion or link.
+    /// Returns whether a record's change must be written immediately. This applies to a scope's phase, lease or pause,
+    /// to a promotion, and to a region's connection state.
     fn is_urgent(&mut self, machine: &Machine, key: &RecordKey) -> bool {
         match key {
             RecordKey::Promotion(_) => true,

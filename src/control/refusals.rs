@@ -1,4 +1,4 @@
-//! Builds the refusal ledger for a time window from this node's history.
+//! Lists the reasons why a scope was not moved during a time window, from this node's recorded history.
 
 use crate::history::ReportHistory;
 use crate::replay::{ReplayEvent, replay};

@@ -13,13 +13,14 @@ use std::io;
 
 /// How far before a window to search for a full snapshot. Every day's file has one.
 const LOOK_BACK: Millis = Millis::mins(24 * 60);
-/// How long after a window's end to search for late reports, which arrive only once the quorum is back.
+/// How long after a time window's end to search for other nodes' uncommitted health reports, which arrive only once the
+/// quorum is back.
 const LATE_REPORT_HORIZON: Millis = Millis::mins(24 * 60);
 
 pub(crate) enum ReplayEvent<'a> {
     /// The state changed. `reports` counts the region and session records in the change.
     State { at: WallTime, machine: &'a Machine, reports: usize },
-    /// This node's own report.
+    /// A health report that this node made about its region.
     Report { at: WallTime, own: &'a OwnReport },
     /// Another node's uncommitted report, received at most a day after the window's end.
     Late(&'a OwnReport),
@@ -56,13 +57,14 @@ pub(crate) fn machine_at(history: &ReportHistory, start: WallTime) -> io::Result
     Ok(Some(rebuilt.machine).filter(|machine| machine.cluster().is_some()))
 }
 
-/// Emits the lines needed to replay a window offline: a full snapshot from just before it, then its own lines.
+/// Emits the history lines needed to replay a time window offline: a full snapshot from just before the window,
+/// followed by the lines within the window.
 pub(crate) fn incident(
     history: &ReportHistory,
     (start, end): (WallTime, WallTime),
     mut each: impl FnMut(&HistoryLine),
 ) -> io::Result<()> {
-    let at = start - Millis(1); // Outside the window, so the snapshot triggers no decision.
+    let at = start - Millis(1); // Date the snapshot just before the window, so that replaying it triggers no decision.
     let all = |before: RebuiltMachine| {
         let records = Box::new(Records::all(&before.machine, before.index));
         HistoryLine { at, what: LineBody::Records(records) }

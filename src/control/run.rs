@@ -88,7 +88,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
     let peers = FramedPeers::new(
         &tls,
         nodes,
-        BTreeMap::new(), // The address book adds the peers.
+        BTreeMap::new(), // Start without peers. The `AddressBook` adds them later.
         framed::FramedTiming::default(),
         platform.spawn.clone(),
         platform.random.clone(),
@@ -147,7 +147,8 @@ fn lock_data_dir(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, 
     })
 }
 
-/// Returns the nodes in `node.yaml`, including this one. They may connect before this node has a membership.
+/// Returns the nodes in `node.yaml`, including this node. They may connect before this node has learned the Raft
+/// membership.
 fn known_members(settings: &NodeSettings, own: &str) -> BTreeMap<u64, Member> {
     // A cluster's node certificates share one naming scheme: `1, 2, 3` or `n1, n2, n3`.
     let prefix = own.trim_end_matches(|c: char| c.is_ascii_digit());

@@ -110,7 +110,7 @@ impl Service {
         &self.deps.region
     }
 
-    /// Returns the wall time on which the nodes agree. Only clock measurements use the host's own.
+    /// Returns the wall time on which the nodes agree. The host's own wall clock is used only to measure clock offsets.
     pub(crate) fn cluster_time(&self) -> WallTime {
         self.log().clock().wall()
     }

@@ -1,7 +1,8 @@
 //! Simulations: replays recorded history through the decision logic.
 //!
-//! The state machine is rebuilt line by line, and [`decide`] runs after every change. A moment is listed if the choice,
-//! the kind or a predicate's verdict changed, or if a promotion of the scope was opened then.
+//! The state machine is rebuilt line by line, and [`decide`] runs after every change. The result lists each time at
+//! which the decision changed (its choice, its kind of promotion, or the verdict of one of its conditions), or at which
+//! a promotion of the scope was opened.
 
 mod requests;
 
@@ -75,7 +76,8 @@ struct SimulationRun<'w> {
     by_policy: Option<RequestTracker<'w>>,
 }
 
-/// The parts of a decision that count as a change. Measured values are left out, because they always change.
+/// The parts of a decision that are compared to detect whether the decision changed. Measured values are left out,
+/// because they always change.
 type DecisionSummary = (Choice, Kind, Vec<(PredicateName, Verdict)>);
 
 impl<'w> SimulationRun<'w> {
@@ -102,7 +104,8 @@ impl<'w> SimulationRun<'w> {
         self.covered = Some((first, at));
     }
 
-    /// Counts an uncommitted report if it was made within the window.
+    /// Counts a health report that another node could not commit, if the report was made within the simulated time
+    /// window.
     fn late(&mut self, own: &OwnReport) {
         let at = own.report.wall;
         if at < self.window.start || at > self.window.end {
@@ -114,7 +117,7 @@ impl<'w> SimulationRun<'w> {
             span: (at, at),
             unreached: BTreeMap::new(),
         });
-        // Do not count a duplicate, which is sent when the first acknowledgement was lost.
+        // Do not count a report twice. A node resends a report if the first acknowledgement was lost.
         if late.reports == 0 || at > late.span.1 {
             late.reports += 1;
         }

@@ -1,7 +1,8 @@
-//! Computes the remaining validity of each lease, for watchers.
+//! Computes how long each lease remains valid, for clients that watch the leases.
 //!
-//! The state machine has only the time of the last entry, which stops without a quorum. So the node requests the
-//! current LogTime from the leader, and counts elapsed time from before it sent the request.
+//! The state machine knows only the time of its last entry, and that time stops advancing without a quorum. The node
+//! therefore asks the leader for the current [`LogTime`], and adds the time that has elapsed since just before it sent
+//! the request.
 //!
 //! Invariant: a lease is never reported as valid when it could have expired.
 
@@ -20,7 +21,7 @@ use std::time::Duration;
 const READING_MAX_AGE: Duration = Duration::from_secs(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An upper bound of the cluster's LogTime.
+/// A clock that gives an upper bound on the cluster's current [`LogTime`].
 #[derive(Default)]
 pub struct LogClock {
     /// The leader's LogTime, and the local time just before it was requested.
@@ -56,11 +57,12 @@ impl LogClock {
         let Some((then, at)) = self.reading() else { return Vec::new() };
         read_machine(log, |machine, _| {
             let Some(timing) = machine.timing() else { return Vec::new() };
-            // The leader's clock may be fast and this one slow.
+            // Allow for clock drift in both directions: the leader's clock may run fast while this node's clock runs
+            // slow.
             let elapsed = Millis::from(now - at).0;
             let drift = (elapsed * 2 * u64::from(timing.rate_error_permille)).div_ceil(1000);
             let latest = then + Millis(elapsed + drift);
-            // A holder stops this much before the cluster lets its lease expire.
+            // A lease holder stops using its lease this long before the cluster considers the lease expired.
             let margin = Millis(timing.expiry().0 - timing.holder_span().0);
             let valid = |scope: &Scope| {
                 let left = machine.lease_expires(scope)?.since(latest + margin);

@@ -46,7 +46,8 @@ pub struct ReadContext {
 pub fn read_at(machine: &Machine, index: u64, context: &ReadContext) -> ReadAt {
     let cluster = machine.cluster();
     let region_of = |node| cluster.and_then(|c| c.config.region_of(node)).cloned();
-    // A follower counts voters by their reports in the log, which does not advance without a quorum.
+    // A node without a quorum counts only itself as reachable. A follower's usual count comes from the health reports
+    // in the log, which are outdated without a quorum.
     let is_alone = context.consistency == Consistency::Stale && context.quorum_lost.is_some();
     ReadAt {
         cluster: cluster.map(|c| c.config.name.clone()).unwrap_or_default(),
@@ -102,7 +103,8 @@ pub fn scope_statuses(
     scopes.map(|scope| scope_status(state, scope, wall, caller.operator(), cache)).collect()
 }
 
-/// Returns whether a line of [`todo()`] concerns an incident. Each line begins with its subject.
+/// Returns whether a line from [`pending_actions`] concerns the incident. Each line begins with its subject, such as a
+/// scope or a promotion.
 fn is_about(incident: &ActiveIncident, line: &str, open: &[&Promotion]) -> bool {
     let requests =
         open.iter().filter(|it| it.kind != Kind::Switchover && incident.scopes.contains(&it.scope));
@@ -248,7 +250,8 @@ pub fn sessions(machine: &Machine) -> Vec<SessionStatus> {
     machine
         .sessions()
         .values()
-        // Clients call each listed session's address, and an application has none.
+        // List only workers' sessions, because clients connect to the address of each listed session, and an
+        // application has no address.
         .filter(|session| session.key.is_worker())
         .map(|session| SessionStatus {
             session: session.key.clone(),

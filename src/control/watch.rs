@@ -23,7 +23,7 @@ use tokio::sync::watch;
 /// Number of changes kept for watchers that reconnect.
 pub const EVENTS_MAX: usize = 4096;
 
-/// Maximum time between updates of the index that watchers see.
+/// The maximum time between updates of the log index up to which watchers know that they have seen every lease change.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's recent lease changes. Clones share the same state.

@@ -11,7 +11,7 @@ pub struct DeploymentFolder {
     folder: tempfile::TempDir,
     /// The address prefix of the hosts, which append 1, 2 and 3. Each fixture has its own loopback addresses.
     pub network: String,
-    /// Reserves the port that the settings give as the venue's.
+    /// A socket that reserves the port which the generated settings use as the venue's port.
     _venue: tokio::net::TcpSocket,
 }
 

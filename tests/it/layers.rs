@@ -4,7 +4,8 @@ use crate::printed_commands::source_files;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::path::Path;
 
-/// Each module may import those before it, so there can be no cycle.
+/// The modules of `core`, lowest layer first. Each module may import only the modules listed before it, so there can be
+/// no cycle.
 const CORE: &[&str] = &["types", "model", "machine", "controller", "wire"];
 const WORKER: &[&str] =
     &["lock", "ingest", "storage", "replication", "scope", "tiers", "query", "api", "app"];
@@ -48,7 +49,8 @@ fn upward_import_is_found_in_every_spelling() {
     }
 }
 
-/// Returns the names at the crate's root that a module uses, except its own layer and the lower ones.
+/// Returns the top-level modules and other crate-root names that a module imports from outside its own layer and the
+/// layers below it.
 fn upward_imports(layers: &[&str], module: &[&str], source: &str) -> Vec<String> {
     let own = layers.iter().position(|layer| *layer == module[0]).expect("a listed layer");
     let mut names = root_names(source.parse().unwrap(), module.len());
@@ -91,7 +93,7 @@ fn root_names(source: TokenStream, depth: usize) -> Vec<String> {
     names
 }
 
-/// Returns a name, or the first segment of each path in a `{...}` list.
+/// Returns the token itself if it is a name, or the first segment of each path if it is a `{...}` import list.
 fn first_segments(token: &TokenTree) -> Vec<String> {
     let TokenTree::Group(list) = token else { return vec![token.to_string()] };
     let tokens: Vec<TokenTree> = list.stream().into_iter().collect();

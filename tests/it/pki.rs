@@ -74,7 +74,7 @@ fn no_command_overwrites_an_existing_file() {
         assert!(again.stderr.contains("already exists"), "{}", again.stderr);
         assert_eq!(folder_contents(&folder.path().join(changes)), before, "{words:?}");
     }
-    // A single existing file causes the refusal, and none of the other files is created.
+    // `pki issue` refuses to run if even one of its output files exists, and creates none of the other files.
     std::fs::create_dir(at("ben")).unwrap();
     std::fs::write(at("ben/ca.pem"), "mine").unwrap();
     assert_eq!(run(&["pki", "issue", &ca, ANA, &at("ben")]).code, 3);

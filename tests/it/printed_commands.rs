@@ -20,7 +20,8 @@ const SAMPLES: [&str; 9] = [
     "2025-01-01T00:00:00Z/2025-01-01T06:00:00Z",
 ];
 const PLACEHOLDER: &str = "…";
-/// Strings that look like commands, but are the first line of a hashed format.
+/// Strings that follow the word `cryptorun` and so look like commands, but are really the header lines of text that is
+/// hashed.
 const FORMAT_TAGS: [&str; 2] = ["audit 1", "audit checkpoint 1"];
 
 #[derive(Parser)]
@@ -97,14 +98,15 @@ fn normalize_word(written: &str) -> String {
 
 fn parse(grammar: &mut clap::Command, words: &[String]) -> Result<(), String> {
     if grammar.find_subcommand(&words[0]).is_none() {
-        // Only the binary can parse this subcommand. `--help` makes it exit after parsing.
+        // This subcommand is not in the client's grammar, so run the real binary. `--help` makes the binary exit after
+        // parsing.
         let words: Vec<&str> = words.iter().map(String::as_str).chain(["--help"]).collect();
         let output = run(&words);
         return if output.code == 0 { Ok(()) } else { Err(output.stderr) };
     }
     let mut line: Vec<&str> =
         ["cryptorun"].into_iter().chain(words.iter().map(String::as_str)).collect();
-    // A final placeholder after another one stands for further arguments.
+    // If a printed command ends in two placeholders, the last placeholder stands for any further arguments.
     let is_abridged = line.ends_with(&[PLACEHOLDER; 2]);
     if is_abridged {
         line.pop();
@@ -119,7 +121,7 @@ fn parse(grammar: &mut clap::Command, words: &[String]) -> Result<(), String> {
         let Err(error) = grammar.try_get_matches_from_mut(&line) else { return Ok(()) };
         match error.kind() {
             ErrorKind::DisplayHelp => return Ok(()),
-            // Advice that only names a command, or abridges it, may omit required arguments.
+            // Printed advice that only names a command, or shortens its argument list, may omit required arguments.
             ErrorKind::MissingRequiredArgument
             | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
                 if is_name || is_abridged =>
@@ -134,7 +136,7 @@ fn parse(grammar: &mut clap::Command, words: &[String]) -> Result<(), String> {
             {
                 return Ok(());
             }
-            // The advice ends with the name of an option.
+            // Accept a missing value, because printed advice may end with just the name of an option.
             ErrorKind::InvalidValue
                 if open.is_empty()
                     && error

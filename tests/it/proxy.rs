@@ -56,7 +56,7 @@ fn serve(
         let accept = derive_accept_key(key.as_bytes());
         let upgrade = "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket";
         write!(stream, "{upgrade}\r\nSec-WebSocket-Accept: {accept}\r\n\r\n")?;
-        // Send no list of pairs on the WebSocket, so that the worker requests it by REST.
+        // Do not send the list of trading pairs on the WebSocket, so that the worker requests the list over REST.
         std::io::copy(&mut stream, &mut std::io::sink())?;
     }
     Ok(())

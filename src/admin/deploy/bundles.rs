@@ -22,7 +22,8 @@ const SYSTEMD_UNITS: [&str; 2] = [
     include_str!("../../../packaging/cryptorun-worker.service"),
 ];
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
-/// The region placeholder in the identity of a user without a region. Such a user cannot read resident data.
+/// The region written into the identity of a user who has no region. Such a user cannot read data that must stay in one
+/// region.
 const NO_REGION: &str = "any";
 /// The folders that hold one bundle per host, user or service.
 const BUNDLE_PARENT_FOLDERS: [&str; 3] = ["hosts", "users", "services"];
@@ -39,7 +40,7 @@ pub struct Bundles<'a> {
 #[derive(Clone)]
 pub struct Identity {
     pub id: SpiffeId,
-    /// The host names of a server.
+    /// The host names to put into a server's certificate. Empty for a client.
     pub hosts: Vec<String>,
     /// The folder that holds `ca.pem` and `crl.pem`.
     pub bundle: PathBuf,
@@ -172,7 +173,7 @@ impl<'a> Bundles<'a> {
         self.write_public(folder.join("prometheus.yaml"), &prometheus_config(deployment))
     }
 
-    /// Lists the changed bundles, each with the next step.
+    /// Returns one line for each bundle that changed, which tells the operator what to do with the bundle.
     pub fn summary(&self, is_first: bool) -> String {
         let has_changed = |path: &Path| self.changed.iter().any(|file| file.starts_with(path));
         let mut steps: Vec<(PathBuf, String)> = Vec::new();
@@ -210,7 +211,7 @@ impl<'a> Bundles<'a> {
             .collect()
     }
 
-    /// Writes a client's context, with the node of `region` as its first endpoint.
+    /// Writes a client's context (its connection settings), with the node in `region` as the first endpoint.
     fn write_context(
         &mut self,
         folder: &Path,

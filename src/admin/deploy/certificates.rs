@@ -14,7 +14,7 @@ use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A renewal extends a CA that would otherwise be due for renewal before the new certificates are.
+/// `pki renew` also extends the CA, unless the CA outlives the renewed certificates by at least this long.
 const CA_MARGIN: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Clone, Copy)]
@@ -34,7 +34,8 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// Loads or creates the CA, and refuses to drop a host or user without `--prune`.
+    /// Loads or creates the CA. Fails if a host or user was removed from the deployment file and `--prune` was not
+    /// given.
     pub fn open(
         bundles: &Bundles<'_>,
         was_rendered: bool,
@@ -69,7 +70,8 @@ impl Signer {
         Ok(signer)
     }
 
-    /// Writes keys, certificates and trust files. Returns the requests that the user's CA has yet to sign.
+    /// Writes the keys, certificates, CA files and revocation lists. Returns the paths of the signing requests that the
+    /// user's own CA has yet to sign.
     pub fn issue(mut self, bundles: &mut Bundles<'_>) -> Result<Vec<PathBuf>, DeployError> {
         let settings = &bundles.deployment.certificates;
         self.update_ca(bundles)?;
@@ -241,7 +243,7 @@ fn write_signing_request(
     Ok(request)
 }
 
-/// Checks that a process could start with a certificate that is being kept.
+/// Checks that a process could start with the identity's existing certificate, which this run does not replace.
 fn check_existing_certificate(identity: &Identity, has_crl: bool) -> Result<(), DeployError> {
     let (ca, crl) =
         (identity.bundle.join("ca.pem"), has_crl.then(|| identity.bundle.join("crl.pem")));

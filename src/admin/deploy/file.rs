@@ -27,11 +27,13 @@ pub struct Deployment {
     pub profile: String,
     pub hosts: Vec<HostEntry>,
     pub users: Vec<User>,
-    /// The symbols and venues of scopes that do not list their own.
+    /// The default symbols and venues, for scopes that do not list their own.
     pub listing: Option<Listing>,
-    /// The default `mode` and `people` of each scope.
+    /// The defaults for each scope's `mode` (what the controller may do without approval) and `people` (the number of
+    /// approvers needed).
     pub scope_defaults: Mapping,
-    /// Warm, cold and application scopes, each with the keys of `cluster.yaml`.
+    /// The name and the settings of each warm, cold and application scope. The settings use the same keys as in
+    /// `cluster.yaml`.
     pub scopes: Vec<(String, Mapping)>,
     pub symbol_maps: Mapping,
     pub cluster_keys: Mapping,
@@ -61,7 +63,7 @@ pub struct User {
     /// The user name. Names of services begin with `service:`.
     pub name: String,
     pub role: String,
-    /// The region from which the user may read resident data.
+    /// The user's region. The user may read data that must stay in this region.
     pub region: Option<String>,
     pub grants: Option<Value>,
 }
@@ -120,7 +122,8 @@ impl Deployment {
         })
     }
 
-    /// Returns each service of an application scope, once for every region in which it may hold the scope.
+    /// Returns a (service, region) pair for each service that may hold an application scope, and each region in which
+    /// the service may do so.
     pub fn candidates(&self) -> BTreeSet<(String, &str)> {
         let texts = |value: Option<&Value>| -> Vec<String> {
             let items = value
@@ -293,7 +296,7 @@ fn name_problem(name: &str) -> Option<String> {
     (!is_name(name)).then(|| "the name may contain only letters, digits and . _ -".to_owned())
 }
 
-/// Returns a key's raw value, which the reader of the generated file validates later.
+/// Returns a key's value without validating it. The value is validated later, as part of the generated settings file.
 fn raw_value(r: &Reader, key: &str) -> Option<Value> {
     r.has(key).then(|| r.raw()?.get(key).cloned())?
 }

@@ -1,6 +1,6 @@
 //! Derives `cluster.yaml` and each host's `node.yaml` and `worker.yaml` from a deployment.
 //!
-//! Each result is validated by the reader that its process uses.
+//! Each generated file is validated by the same parser that the node or worker uses to load the file.
 
 use super::file::{APP_SCOPE_PREFIX, Deployment, HostEntry};
 use super::state::RenderState;
@@ -64,7 +64,7 @@ pub fn render(
     Ok(RenderedSettings { cluster: to_yaml(&keys), hosts })
 }
 
-/// Returns YAML with the header of a generated file.
+/// Serializes `keys` as YAML, below a header comment that marks the file as generated.
 pub fn to_yaml(keys: &Mapping) -> String {
     format!("{HEADER}{}", serde_yaml_ng::to_string(keys).unwrap_or_default())
 }

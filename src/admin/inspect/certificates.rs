@@ -24,7 +24,8 @@ pub(super) fn find_unreadable_file(process: &Process<'_>) -> Option<Finding> {
     Some(probe.fail(format!("tls.{name}: cannot read {}: {error}", path.display()), fix))
 }
 
-/// Returns the findings, and the credentials if the process could start with them.
+/// Checks a process's certificate files. Returns the findings, and also the loaded TLS credentials if the process could
+/// start with them.
 pub(super) fn check(
     process: &Process<'_>,
     settings: &Settings,

@@ -1,4 +1,5 @@
-//! Checks the read group or the S3 bucket of a worker's history tables.
+//! Checks access to a worker's history tables: that the Unix group in `cold.read_group` exists, or that the S3 bucket
+//! accepts the worker's keys.
 
 use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_worker::app::settings::WorkerSettings;

@@ -1,4 +1,5 @@
-//! Connects to each venue of a worker as the worker does, and looks up its symbols.
+//! Connects to each venue in a worker's settings in the same way as the worker, and looks up the configured symbols
+//! there.
 
 use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_platform::Platform;

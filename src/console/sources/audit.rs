@@ -1,4 +1,4 @@
-//! Searches the audit log from its end, and verifies its chain.
+//! Searches the audit log from the newest entry backwards, and verifies the log's hash chain.
 
 use crate::cache::{Reading, ResponseCache};
 use crate::monitor::NodeSnapshot;
@@ -15,7 +15,7 @@ use std::time::Duration;
 pub const PAGE_ENTRIES: usize = 50;
 /// The maximum number of entries that a node examines for one request.
 const WINDOW_MAX: u64 = 10_000;
-/// A search stops after this many entries, and offers to continue.
+/// A search stops after examining this many entries, and the page then offers to continue the search.
 const SEARCHED_MAX: u64 = 200_000;
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 

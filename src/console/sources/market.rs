@@ -1,4 +1,5 @@
-//! Reads coverage, candles and factors from the workers.
+//! Reads market data from the workers: coverage (which trades are missing), candles, and factors (statistics such as
+//! returns).
 
 use crate::cache::{Reading, ResponseCache};
 use crate::monitor::NodeSnapshot;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 /// The timeout for worker requests. It is long because the first request for factors reads nine days of candles.
 const DATA_TIMEOUT: Duration = Duration::from_secs(30);
-/// A worker that has not renewed its session for this long is read only if it is chosen by name.
+/// A worker that has not renewed its session for this long is queried only if the user selects its region.
 const UNRESPONSIVE_AFTER_MS: u64 = 5_000;
 
 pub struct MarketSource {
@@ -99,7 +100,7 @@ impl MarketSource {
         copy.read(&self.candles, "candles", parameters).await
     }
 
-    /// Returns the sources with the largest absolute return over a period such as `24h`.
+    /// Returns the symbols, per venue, whose price rose or fell the most over a period such as `24h`.
     pub async fn movers(
         &self,
         copy: &ScopeCopy,

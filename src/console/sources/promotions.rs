@@ -1,4 +1,4 @@
-//! Reads past promotions and runs dry runs.
+//! Fetches past promotions, and the results of promotion dry runs, for the console's pages.
 
 use crate::cache::{Reading, ResponseCache};
 use crate::monitor::NodeSnapshot;
@@ -32,7 +32,7 @@ impl PromotionSource {
     /// Returns the latest promotions, newest first.
     pub async fn recent(&self, snapshot: &NodeSnapshot) -> Reading<Vec<PromotionStatus>> {
         let client = snapshot.client.clone();
-        // The key contains the open promotions, so the list is reloaded as soon as one begins or ends.
+        // The cache key contains the open promotions, so the list is reloaded as soon as a promotion begins or ends.
         let key = format!("{:?}", snapshot.status.open);
         let read = |_| async move {
             let mut all: Vec<PromotionStatus> =
@@ -44,7 +44,7 @@ impl PromotionSource {
         self.recent.get(&key, read).await
     }
 
-    /// Returns a promotion that is not open in the snapshot.
+    /// Fetches a promotion that has ended, and is therefore not among the snapshot's open promotions.
     pub async fn ended(
         &self,
         id: PromotionId,

@@ -85,7 +85,7 @@ async fn reader_has_no_buttons_and_sees_the_refusal() {
     assert!(response.text.contains("ben is not an approver"));
 }
 
-/// Starts a console in which us-east-1 is lost and P-3 is the resulting failover.
+/// Starts a console for a cluster that has lost us-east-1. Promotion P-3 is the resulting failover.
 async fn region_lost() -> TestConsole {
     TestConsole::start(|it| {
         it.promotion.promotion.kind = Kind::Failover;

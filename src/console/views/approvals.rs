@@ -14,7 +14,7 @@ use cryptorun_core::wire::{PromotionStatus, RuleStatus};
 use cryptorun_view::render::promotion::{approval_progress, reason, short_state};
 use maud::{Markup, html};
 
-/// The inputs that all forms of the page share.
+/// The state that all forms on a page share.
 pub struct Forms<'a> {
     /// Whether the buttons are enabled. False while the cluster has no quorum.
     pub is_enabled: bool,
@@ -37,7 +37,8 @@ impl Forms<'_> {
             self.rejection.map(|it| &it.submission).filter(|it| it.id == id).map(|it| &it.reason);
         html! {
             form.decide id={ "form-" (id.replace(' ', "-")) } method="post" action=(page.link()) {
-                // A disabled default button keeps Enter in the text field from approving.
+                // Pressing Enter in a text field clicks the form's first button. This hidden, disabled button comes
+                // first, so that Enter cannot approve a request.
                 button disabled hidden { "Submit" }
                 input type="hidden" name="id" value=(id);
                 input type="hidden" name="facts" value=[facts];

@@ -22,7 +22,7 @@ const FIELDS: [(&str, &str, &str); 3] = [
 ];
 
 pub async fn render(source: &AuditSource, snapshot: &NodeSnapshot, page: &PageAddress) -> Markup {
-    // The verification starts second, so that it does not delay the entries.
+    // Search before verifying the hash chain, so that the verification does not delay the search results.
     let results = source.search(page, snapshot).await;
     let verdict = source.verdict(snapshot).await;
     let option =

@@ -52,7 +52,8 @@ impl TimeAxis {
     }
 }
 
-/// Draws values by their age, with a dashed line at the target. A missing value breaks the line.
+/// Draws a small line chart of values over time, with a dashed line at `target`. A missing value leaves a gap in the
+/// line.
 pub fn sparkline(name: &str, points: &[(Duration, Option<u64>)], target: u64) -> Markup {
     let newest = points.last().map(|(age, _)| *age).unwrap_or_default();
     let oldest = points.first().map(|(age, _)| *age).unwrap_or_default();
@@ -81,7 +82,8 @@ pub fn bar(start: u64, length: u64, total: u64) -> Markup {
     html! { svg.bar aria-hidden="true" { rect x=(percent(share(start))) width=(percent(share(length) + 1.0)) height="100%" rx="2" {} } }
 }
 
-/// Draws one source's candles. A rising candle is hollow, a falling one filled, and one that is not proven complete has a mark.
+/// Draws the candles of one symbol at one venue. A rising candle is hollow and a falling candle is filled. A closed
+/// candle that is not known to contain all of its trades is marked with `~`.
 pub fn candles(rows: &[&DataCandle], axis: TimeAxis) -> Markup {
     let number = |text: &str| text.parse::<f64>().unwrap_or_default();
     let low = rows.iter().map(|it| number(&it.low)).fold(f64::MAX, f64::min);

@@ -1,4 +1,5 @@
-//! The data view: every region's coverage, and one copy's heat map, candles and top movers.
+//! The market data page. It shows whether each region is missing trades and, for one region's copy of the data, a heat
+//! map, candles and the largest price moves.
 
 use super::charts::{self, TimeAxis};
 use super::heat_map::{self, SymbolCoverage};
@@ -28,7 +29,7 @@ const PERIODS: [&str; 4] = ["1h", "4h", "24h", "7d"];
 
 type Coverage = Reading<Vec<SourceCoverage>>;
 
-/// The copy and the interval that the panels show.
+/// The copy of the data and the candle interval that the user has selected for the page's panels.
 struct Selection<'a> {
     source: &'a MarketSource,
     snapshot: &'a NodeSnapshot,
@@ -174,8 +175,8 @@ impl Selection<'_> {
         panel("chart", &format!("{symbol} · {interval} candles"), body)
     }
 
-    /// Renders the top movers. A worker needs seconds of CPU for its first factors, so the request is deferred until
-    /// the heat map has loaded.
+    /// Renders the symbols with the largest price moves. A worker needs seconds of CPU time to compute them for the
+    /// first time, so the request is deferred until the heat map has loaded.
     async fn movers(&self, is_deferred: bool) -> Markup {
         let period = self.page.get("period").filter(|it| PERIODS.contains(it)).unwrap_or("24h");
         let factors = match is_deferred {

@@ -1,4 +1,5 @@
-//! The evidence of a decision: its conditions and the target's validation results.
+//! Renders the evidence for approving a promotion: the conditions that the promotion must meet, and the validation
+//! results of the target region's data.
 
 use super::widgets::{DisplaySeverity, badge, table};
 use crate::facts::{target_checks, verdict_label, waits_for_writer};

@@ -1,8 +1,8 @@
-//! The heat map of coverage by symbol and time.
+//! A heat map that shows, by symbol and time, whether all trades are stored.
 //!
-//! Coverage lists the missing trades, but not when ingestion of a symbol began. A cell is therefore complete only if
-//! its candles are also complete. Other candles, such as those from imports without trade ids, are shown as unproven,
-//! which does not imply a fault.
+//! A worker's coverage data lists the missing trades, but does not say when ingestion of a symbol began. A cell is
+//! therefore shown as complete only if its candles are also flagged as containing all of their trades. Other candles,
+//! such as those from imports without trade ids, are shown as "not proven complete", which does not imply a fault.
 
 use super::charts::TimeAxis;
 use super::widgets::{DisplaySeverity, badge};
@@ -55,7 +55,7 @@ impl CellState {
     }
 }
 
-/// One symbol's coverage at all venues and in all tiers of a region.
+/// Describes which trades of one symbol a region has or lacks, across all venues and tiers.
 pub struct SymbolCoverage<'a> {
     pub name: &'a str,
     pub state: CoverageState,
@@ -96,7 +96,7 @@ impl SymbolCoverage<'_> {
     }
 }
 
-/// Returns a group's symbols, those with problems first.
+/// Returns the coverage of each symbol in a scope group. Symbols with problems come first.
 pub fn symbols<'a>(coverage: &'a [SourceCoverage], group: &str) -> Vec<SymbolCoverage<'a>> {
     let mut by_name: BTreeMap<&str, Vec<&SourceCoverage>> = BTreeMap::new();
     for source in coverage.iter().filter(|it| it.scope.tier == Tier::Hot || it.scope.group == group)
@@ -108,7 +108,7 @@ pub fn symbols<'a>(coverage: &'a [SourceCoverage], group: &str) -> Vec<SymbolCov
     let mut symbols = Vec::new();
     for (name, sources) in by_name.into_iter().filter(|(_, sources)| is_in_group(sources)) {
         let states = || sources.iter().map(|it| it.state);
-        // A symbol is quiet only if it is quiet at every venue.
+        // A symbol is shown in the `Quiet` state only if it has that state at every venue.
         let state = states().max().filter(|worst| *worst > CoverageState::Quiet).or(states().min());
         symbols.extend(state.map(|state| SymbolCoverage { name, state, sources }));
     }

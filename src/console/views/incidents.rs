@@ -1,4 +1,4 @@
-//! An incident on the overview: its cause, its effect and one action.
+//! Renders an incident on the overview page, with its cause, its effect and one action to take.
 
 use super::approvals::Forms;
 use super::widgets::{DisplaySeverity, command};
@@ -37,8 +37,8 @@ pub fn render(incident: &ActiveIncident, snapshot: &NodeSnapshot) -> Markup {
     }
 }
 
-/// Returns the incident's failovers that this user can approve together. A failover with a warning other than the
-/// cooldown must be reviewed individually.
+/// Returns the incident's failovers that this user can approve together. A failover with a warning must be reviewed
+/// individually, unless the warning is only about the cooldown between moves.
 fn ready_failovers<'a>(
     incident: &ActiveIncident,
     snapshot: &'a NodeSnapshot,

@@ -1,4 +1,4 @@
-//! The frame of every page: navigation, the state of the connection, and a rejected form's cause.
+//! The frame of every page: the navigation, the state of the connection, and the error message for a rejected form.
 
 use super::widgets::{DisplaySeverity, badge, stale_label, time_of_day};
 use super::{Rejection, nodes};
@@ -78,7 +78,7 @@ fn connection(cluster: &PolledCluster) -> Markup {
     }
 }
 
-/// Returns the label for a view that no quorum has confirmed recently.
+/// Returns a warning label if no quorum has recently confirmed the displayed cluster state.
 fn staleness(cluster: &PolledCluster) -> Option<Markup> {
     let node =
         cluster.displayed_node().filter(|_| cluster.connection() != Connection::Confirmed)?;

@@ -1,4 +1,5 @@
-//! The form that moves a scope: a dry run first, then the request for exactly that plan.
+//! The form that moves a scope to another region. It first shows the plan from a dry run, and then lets the user
+//! request exactly that plan.
 
 use super::approvals::Forms;
 use super::evidence;

@@ -6,7 +6,8 @@ use crate::page::{PageAddress, ViewKind};
 use cryptorun_view::render::text::{NONE, or_none};
 use maud::{Markup, html};
 
-/// Explains a missing quorum. The table of nodes is on the overview, and on every page that has nothing else to show.
+/// Explains that the cluster has no quorum. Adds a table of the nodes on the overview page, and on any page that has
+/// nothing else to show.
 pub fn render(cluster: &PolledCluster, is_overview: bool) -> Markup {
     let (title, consequence) = match cluster.connection() {
         Connection::Confirmed => return html! {},

@@ -134,7 +134,8 @@ fn service_levels(trends: &Trends) -> Markup {
         } else {
             verdict.tone.into()
         };
-        // The names of the regions that were not measured do not fit into a badge.
+        // An incomplete measurement gets a one-word badge and a separate remark, because its full text names the
+        // unmeasured regions and does not fit into a badge.
         let (label, remark) = match (it.level, it.value()) {
             (None, Some(_)) => ("partial", Some(&verdict.text)),
             (None, None) => ("unknown", Some(&verdict.text)),

@@ -65,7 +65,8 @@ fn row(it: &Promotion) -> Vec<Markup> {
     ]
 }
 
-/// Formats the write pause. Clusters below version 5 do not record it after the loss of a holder.
+/// Formats how long writes were paused during a promotion. Below cluster version 5, this time is not recorded if the
+/// lease holder was lost.
 fn write_pause(promotion: &Promotion) -> String {
     match promotion.measured.write_pause_ms {
         None if promotion.measured.move_ms.is_some() => "not measured".to_owned(),
@@ -130,7 +131,8 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
         });
     }
     events.sort_by_key(|(at, ..)| *at);
-    // The bars begin at the last approval, because the wait for approval would dwarf the steps.
+    // The timeline's bars begin at the last approval, because the wait for approval would dwarf the durations of the
+    // promotion's steps.
     let period = it.agreed.map(|at| (at.log, it.ended.map_or(now, |at| at.log)));
     html! {
         ol.timeline {

@@ -11,7 +11,7 @@ use cryptorun_core::wire::RegionStatus;
 use maud::{Markup, html};
 use std::f64::consts::{FRAC_PI_2, TAU};
 
-/// A link report that is older than this is ignored as stale.
+/// A region's report about its network links is ignored once it is older than this.
 const REPORT_AGE_MAX: Millis = Millis::secs(15);
 /// The lowest health score, in permille, that is shown as healthy. It tolerates a few failed requests.
 const HEALTHY_MIN: u32 = 900;
@@ -80,8 +80,8 @@ fn state(snapshot: &NodeSnapshot, region: &RegionStatus) -> (DisplaySeverity, St
     (severity, text.to_owned())
 }
 
-/// Returns a link's severity and label, based on its worse direction. The label is the nodes' round-trip time, unless
-/// nodes or workers cannot connect.
+/// Returns the severity and the label of the network link between two regions, judged by the worse of its two
+/// directions. The label is the nodes' round-trip time, unless the nodes or the workers cannot connect.
 fn link(a: &RegionStatus, b: &RegionStatus) -> (DisplaySeverity, String) {
     let (mut rtt_us, mut is_down, mut is_data_down) = (None, false, false);
     for (from, to) in [(a, b), (b, a)] {

@@ -1,4 +1,4 @@
-//! Probes of the control path: this node pings every other node once a second.
+//! Tests the connections between nodes: this node pings every other node once a second.
 
 use crate::clock_sync::is_clock_wrong;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
@@ -83,7 +83,7 @@ impl Probes {
         self.0.values_mut().for_each(|probed| probed.monitor.record_stall(span.into()));
     }
 
-    /// Returns the state of the control path to each other region.
+    /// Returns the state of the connection from this node to each other region's node.
     pub fn paths(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,
@@ -107,7 +107,7 @@ impl Probes {
         answering.filter_map(|(node, probed)| Some((region_of(*node)?, probers(probed)))).collect()
     }
 
-    /// Returns each other region's wall clock minus this node's.
+    /// Returns the clock offset of each other region: its wall clock minus this node's wall clock.
     pub fn offsets(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,

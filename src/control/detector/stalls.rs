@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const STALL_RETENTION: Duration = Duration::from_secs(60);
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// A smaller delay is ordinary timer jitter.
+/// A timer that is late by less than this shows ordinary jitter, not a stall of the process.
 const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 
 /// The stalls of this process during the last minute.

@@ -1,7 +1,9 @@
-//! Buffers uncommitted reports, and sends them to the other nodes' histories once the quorum is back.
+//! Buffers the health reports that this node could not commit, and sends them to the other nodes once the quorum is
+//! back.
 //!
-//! This lets `simulate` show the isolated side's view on every node. No decision depends on these reports. Only the
-//! newest [`MAX_BUFFERED`] are kept, and after a restart they exist only in this node's own history.
+//! The other nodes add the reports to their on-disk history, so that `simulate` can show the isolated side's view on
+//! every node. No decision depends on these reports. Only the newest [`MAX_BUFFERED`] are kept, and after a restart
+//! they exist only in this node's own history.
 
 use crate::history::OwnReport;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
@@ -10,14 +12,14 @@ use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The buffer limit per node: two hours at one report per second.
+/// The maximum number of health reports buffered for each node: two hours at one report per second.
 const MAX_BUFFERED: usize = 7200;
-/// Reports per request. Each is about 1 KB.
+/// The number of health reports sent in one request. Each report is about 1 KB.
 const BATCH_SIZE: usize = 100;
-/// Kept short, because sending delays the next probe.
+/// The timeout for sending one batch. It is short, because sending delays the next probe of the other nodes.
 const SEND_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// The reports that each other node has yet to receive, oldest first.
+/// The uncommitted health reports that each other node has yet to receive, by node id, oldest first.
 #[derive(Default)]
 pub(super) struct UnsentReports(BTreeMap<u64, VecDeque<OwnReport>>);
 

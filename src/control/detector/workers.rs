@@ -7,8 +7,8 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// Merges the workers' paths. A region is reachable if any worker reaches it, and a path that was reported as down is
-/// assumed to have stayed down since.
+/// Merges the workers' reports about their connections to other regions. A region is reachable if any worker reaches
+/// it. A connection that was reported as down is assumed to have stayed down since the report.
 pub(super) fn best_paths(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName, Path> {
     let mut best: BTreeMap<RegionName, Path> = BTreeMap::new();
     for (session, age) in workers {
@@ -26,7 +26,8 @@ pub(super) fn best_paths(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName,
     best
 }
 
-/// Returns the time since any worker received data from each region, including the age of its report.
+/// Returns, for each region, the time since any worker last received data from it. The age of the worker's report is
+/// added to that time.
 pub(super) fn last_arrivals(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName, Millis> {
     let mut last: BTreeMap<RegionName, Millis> = BTreeMap::new();
     for (session, age) in workers {
@@ -88,7 +89,7 @@ mod tests {
         let late = Path::down(Millis(60_500));
         assert_eq!(seen(&[(&down, Millis(2_500))]), Some(late));
         let up = session(Path::up(70_000));
-        // The path is up, but counts as unstable because one worker lost it.
+        // The merged connection is up, but counts as unstable because one of the two workers reports it as down.
         let both = Path { changes: 1, ..Path::up(70_000) };
         assert_eq!(seen(&[(&down, Millis(2_500)), (&up, Millis(900))]), Some(both));
     }

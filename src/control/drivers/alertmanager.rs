@@ -29,7 +29,8 @@ pub(super) struct Alert {
     ends_at: String,
 }
 
-/// Returns the alerts for a new notice. A notice that only changes an alert's text waits for the next repeat.
+/// Returns the alerts to send for a new notice. Returns none if the notice only changes an alert's text, because the
+/// next periodic resend carries the new text.
 pub(super) fn alerts_for_notice(notice: &NoticeSent, now: WallTime) -> Vec<Alert> {
     match notice.event.as_str() {
         "approved" => Vec::new(),
@@ -65,7 +66,7 @@ fn firing_alert(notice: &NoticeSent, now: WallTime) -> Alert {
 
 fn resolved_alert(notice: &NoticeSent, now: WallTime) -> Alert {
     let end = now - MAX_CLOCK_LAG;
-    alert(notice, notice.at.min(end), end) // Alertmanager rejects an end before the start.
+    alert(notice, notice.at.min(end), end) // Alertmanager rejects an alert that ends before it starts.
 }
 
 /// Returns the alert's name and severity, which identify the alert together with its subject.
@@ -75,7 +76,8 @@ fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
         "asked" | "expiring" if notice.subject.parse::<RuleId>().is_ok() => {
             ("CryptorunRuleWaitsForPeople", "critical")
         }
-        // The related incident already pages for this request.
+        // A non-urgent approval request gets a low severity, because the incident that caused the request already pages
+        // an operator.
         "asked" if !notice.urgent => ("CryptorunWaitsForPeople", "info"),
         "asked" | "expiring" => ("CryptorunWaitsForPeople", "critical"),
         "ended" => ("CryptorunWentWrong", "critical"),
@@ -86,7 +88,8 @@ fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
         "long_pause" => ("CryptorunPausedForLong", "warning"),
         _ => ("CryptorunNotifyTest", "info"),
     };
-    // From cluster version 5, the driver uses the severities of the alerting rules.
+    // From cluster version 5 on, a notice has a severity, and the alert uses the same severity names as the Prometheus
+    // alerting rules.
     match (notice.severity, legacy_severity) {
         (Some(_), "critical") => (name, Severity::Page.as_str()),
         (Some(_), "warning") => (name, Severity::Ticket.as_str()),

@@ -7,7 +7,7 @@ use cryptorun_platform::web::Web;
 use hyper::Request;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 
-/// Characters of an error response that are quoted.
+/// The maximum number of characters of a webhook's error response that an error message quotes.
 const QUOTED_MAX: usize = 200;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 

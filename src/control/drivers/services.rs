@@ -1,19 +1,20 @@
-//! The requests for PagerDuty's Events API v2, Opsgenie's Alert API and Slack's incoming webhooks.
+//! Builds the requests for PagerDuty's Events API v2, Opsgenie's Alert API and Slack's incoming webhooks.
 //!
-//! PagerDuty and Opsgenie keep one alert per key: a page opens or updates it, and a resolve closes it. They get no
-//! other notices, because each would open an alert that nothing closes.
+//! PagerDuty and Opsgenie keep one alert per key. A paging notice opens or updates the alert, and a resolving notice
+//! closes it. Other notices are not sent to these two services, because each would open an alert that is never closed.
 
 use cryptorun_core::model::notify::Event;
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::wire::NoticeSent;
 use serde_json::{Value, json};
 
-// The services' limits, in characters.
+// The length limits that PagerDuty and Opsgenie impose, in characters.
 const PAGERDUTY_SUMMARY_MAX: usize = 1024;
 const PAGERDUTY_KEY_MAX: usize = 255;
 const OPSGENIE_MESSAGE_MAX: usize = 130;
 const OPSGENIE_DESCRIPTION_MAX: usize = 15_000;
-/// Slack splits a message of more than 4,000 characters.
+/// The character limit for each of a Slack message's three parts, because Slack splits a message of more than 4,000
+/// characters.
 const SLACK_PART_MAX: usize = 1_200;
 
 pub(super) struct ServiceRequest {
@@ -78,7 +79,7 @@ pub(super) fn opsgenie(url: &str, api_key: &str, notice: &NoticeSent) -> Option<
 }
 
 pub(super) fn slack(url: &str, notice: &NoticeSent) -> ServiceRequest {
-    // Unescaped, a user's reason could mention a channel or disguise a link.
+    // Escape Slack's markup. Otherwise, text that a user typed could mention a channel or disguise a link.
     let escaped = |text: &str| {
         shortened(text, SLACK_PART_MAX)
             .replace('&', "&amp;")

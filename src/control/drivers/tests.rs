@@ -45,7 +45,7 @@ fn webhook(url: String) -> Driver {
     driver(Way::Webhook { url })
 }
 
-/// Sends a request for approval that must fail, and returns the error's text.
+/// Sends a "please approve" notice through a driver that is expected to fail, and returns the error's text.
 async fn delivery_error(driver: &Driver) -> String {
     drivers().send(driver, &notice("asked")).await.unwrap_err().to_string()
 }
@@ -158,7 +158,8 @@ async fn alert_fires_from_the_request_until_the_promotion_ends() {
     assert_eq!(asked[0]["labels"]["alertname"], "CryptorunWaitsForPeople");
     assert_eq!(asked[0]["endsAt"], "2025-01-01T00:06:00Z", "the alert expires unless it is resent");
     assert_eq!(asked[0]["annotations"]["command"], "cryptorun replication approve P-3");
-    // The server is gone, but an approval sends no request: the next repeat carries the new text.
+    // This succeeds although the server has stopped, because an "approved" notice causes no HTTP request. The next
+    // periodic resend carries the alert's new text.
     drivers().send(&driver(way), &notice("approved")).await.unwrap();
     let over = |urgent| {
         let ended = NoticeSent { urgent, until: None, ..notice("ended") };

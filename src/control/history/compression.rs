@@ -52,11 +52,11 @@ pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Read>> {
 pub(super) fn compress(disk: &dyn Disk, plain: &Path, compressed: &Path) -> io::Result<()> {
     let part = compressed.with_extension("part");
     if disk.exists(&part)? {
-        disk.remove(&part)?; // Left by a crash.
+        disk.remove(&part)?; // Remove the partial file that an earlier crash left behind.
     }
     let written = write(disk, plain, &part);
     if let Err(error) = written.and_then(|()| disk.rename(&part, compressed)) {
-        let _ = disk.remove(&part); // Free the space now instead of at the next call.
+        let _ = disk.remove(&part); // Remove the partial file to free its disk space now, instead of at the next compression attempt.
         return Err(error);
     }
     disk.sync_dir(compressed.parent().unwrap_or(Path::new("")))?;

@@ -123,7 +123,7 @@ impl DeltaBase {
         records.regions.iter().for_each(|it| self.regions.update_base(&it.name, it));
         records.sessions.iter().for_each(|it| self.sessions.update_base(&it.key, it));
         records.scopes.iter().for_each(|it| self.scopes.update_base(&it.id, it));
-        // Finished promotions are numerous and never change, so they need no base.
+        // Finished promotions are numerous and never change, so they are not remembered as a base for later deltas.
         let open = records.promotions.iter().filter(|promotion| promotion.is_open());
         open.for_each(|it| self.promotions.update_base(&it.id, it));
     }
@@ -169,11 +169,12 @@ impl<K: Ord + Clone> RecordBases<K> {
     fn update_base<T: Serialize>(&mut self, key: &K, record: &T) {
         match serde_json::to_value(record) {
             Ok(value) => drop(self.0.insert(key.clone(), value)),
-            Err(_) => drop(self.0.remove(key)), // Without a base, the record is written in full next time.
+            Err(_) => drop(self.0.remove(key)), // Forget a record that cannot be serialized. It is then written in full the next time, instead of as a delta.
         }
     }
 
-    /// Removes the records that have a base, and returns their deltas.
+    /// Removes from `records` each record that was written before, and returns the differences from those earlier
+    /// versions.
     fn extract_deltas<T: Serialize>(
         &mut self,
         records: &mut Vec<T>,

@@ -8,7 +8,8 @@ use cryptorun_core::model::audit::{AuditFilter, Proof, Signed};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use serde::Deserialize;
 
-/// Limits the cost of a search, which is matched against up to 10,000 entries per request.
+/// The maximum length of a search text. It limits the cost of matching the text against up to 10,000 audit entries per
+/// request.
 const SEARCH_BYTES_MAX: usize = 200;
 
 #[derive(Deserialize)]

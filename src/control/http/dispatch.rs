@@ -26,7 +26,7 @@ pub struct Dispatcher {
     pub(crate) router: Router,
 }
 
-/// A request that takes the fast path.
+/// A frequent kind of request that is handled directly, bypassing the router.
 #[derive(Debug, PartialEq, Eq)]
 enum FastRoute<'a> {
     Renew { session: &'a str },

@@ -1,4 +1,4 @@
-//! HTTP handlers for simulations, incident exports and the refusal ledger.
+//! HTTP handlers for simulations, incident exports, and the list of reasons why a scope was not moved.
 
 use super::extract::{ScopeQuery, parse_optional_time};
 use super::{ApiCall, Json, JsonResult};

@@ -1,4 +1,5 @@
-//! JSON responses that use `serde_json::to_vec`. Another writer type would compile every serializer a second time.
+//! JSON responses that are serialized with `serde_json::to_vec`. Serializing into another writer type would make the
+//! compiler generate every serializer a second time.
 
 use crate::problem::ApiResult;
 use axum::http::{StatusCode, header};

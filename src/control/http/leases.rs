@@ -35,7 +35,7 @@ struct WatchQuery {
     watch_from: Option<u64>,
 }
 
-/// An event's name, index and leases. Validity is added when it is sent.
+/// A queued event's name, log index and leases. The remaining validity of the leases is added when the event is sent.
 type QueuedEvent = (&'static str, u64, Vec<LeaseState>);
 
 pub(super) async fn watch(State(web): State<HttpState>, call: ApiCall) -> ApiResult<Response> {
@@ -70,7 +70,7 @@ pub(super) async fn watch(State(web): State<HttpState>, call: ApiCall) -> ApiRes
     Ok(event_stream(&web, events))
 }
 
-/// Sends the changes after `from` until the reader is gone.
+/// Sends the lease changes after log index `from` until the client disconnects.
 async fn follow(service: &Service, mut from: u64, tx: &mpsc::Sender<QueuedEvent>) {
     let leases = &service.deps().leases;
     let mut seen = leases.checked_index();
@@ -110,7 +110,8 @@ async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Que
     }
 }
 
-/// Returns half the renewal interval, so that a live lease's validity is extended well before it ends.
+/// Returns the time between `progress` events: half the lease renewal interval, so that a client learns of a lease's
+/// extended validity well before the previous validity ends.
 fn progress_interval(service: &Service) -> Duration {
     let every =
         service.read_machine(|machine, _| machine.timing().map(|timing| timing.renew_every));

@@ -49,8 +49,8 @@ pub(super) async fn scope_response(
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
-/// Caches scope statuses as JSON for the latest log index and millisecond. At tens of thousands of reads per second,
-/// many reads share both.
+/// Caches scope statuses as JSON for the latest log index and the current millisecond. At tens of thousands of reads
+/// per second, many reads have the same index and time.
 #[derive(Default)]
 pub(crate) struct ScopeCache(Mutex<CachedResponses>);
 
@@ -104,7 +104,7 @@ struct JournalQuery {
     region: Option<String>,
 }
 
-/// Redirects to the worker that has the journal.
+/// Redirects the client to the worker that stores the scope's journal.
 pub(super) async fn journal(call: ApiCall) -> ApiResult<Response> {
     let JournalQuery { scope, region } = call.query()?;
     let scope: ScopeId = scope.parse().map_err(ApiError::bad_request)?;

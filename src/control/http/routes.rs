@@ -31,7 +31,8 @@ pub struct Route {
     pub need: Permission,
     /// Whether the route affects the whole cluster, so that a role limited to a tier or region is not enough.
     pub everywhere: bool,
-    /// Whether only the leader, which has the latest roles, serves the route. Other nodes redirect to it.
+    /// Whether only the leader serves the route, because only the leader is sure to know the latest roles. Other nodes
+    /// redirect to the leader.
     pub at_leader: bool,
     /// The one-line summary in the OpenAPI document.
     pub summary: &'static str,

@@ -1,4 +1,5 @@
-//! HTTP handlers for sessions. Each streamed `directives` event is a full list that replaces the previous one.
+//! HTTP handlers for the sessions of workers and applications. Each streamed `directives` event lists all current
+//! instructions for the session, and replaces the previous list.
 
 use super::{ApiCall, HttpState, Json, JsonResult};
 use crate::problem::ApiResult;
@@ -12,7 +13,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Stops proxies and clients from treating an idle stream as dead.
+/// The interval between keep-alive messages, which stop proxies and clients from treating an idle stream as dead.
 const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<SessionStatus>> {

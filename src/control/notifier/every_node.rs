@@ -1,4 +1,6 @@
-//! Delivers a notice from every node: a test, because any node may lead next, and a traffic command, because each
+//! Delivers a notice from every node instead of only from the leader.
+//!
+//! Test notices need this because any node may become the leader. Commands that redirect traffic need it because each
 //! host may have its own load balancer.
 
 use crate::drivers::{DELIVERY_TIMEOUT, DeliveryError};
@@ -18,11 +20,12 @@ const REMOTE_DELIVERY_TIMEOUT: Duration = DELIVERY_TIMEOUT.saturating_add(Durati
 pub(crate) enum NodeResult {
     Delivered,
     Failed(String),
-    /// The node does not respond, or its version cannot deliver for the leader.
+    /// The node does not respond, or runs a version that cannot deliver a notice on the leader's behalf.
     Unavailable,
 }
 
-/// Delivers a notice through a driver: a traffic command on every node that responds, anything else from this node.
+/// Delivers a notice through a driver. A command that redirects traffic runs on every node that responds. Every other
+/// notice is delivered from this node only.
 pub(super) async fn deliver(
     service: &Service,
     driver: &Name,
@@ -35,7 +38,7 @@ pub(super) async fn deliver(
     if !is_command || notice.event != Event::Leads.as_str() {
         return deliver_here(service, driver, notice).await;
     }
-    // An unavailable node gets the notice with the next reminder.
+    // A node that is unavailable now gets the notice when it is next repeated.
     let results = deliver_everywhere(service, driver, notice).await;
     failures(&results, None).map_or(Ok(()), |why| Err(DeliveryError::Failed(why)))
 }
@@ -51,7 +54,7 @@ pub(crate) async fn deliver_here(
     service.deps().notification_sender.send(&driver, notice).await
 }
 
-/// Delivers a notice from all members at once. Only the leader may ask the others.
+/// Delivers a notice from all Raft members at once. Only the leader may ask other nodes to deliver a notice.
 pub(crate) async fn deliver_everywhere(
     service: &Service,
     driver: &Name,
@@ -80,8 +83,8 @@ pub(crate) async fn deliver_everywhere(
     [(service.region().clone(), own)].into_iter().chain(others).collect()
 }
 
-/// Describes the failed deliveries by region, or once if all failed alike. An unavailable node counts as a failure
-/// only if `unavailable` gives its cause.
+/// Describes the failed deliveries by region, or gives a single cause if all deliveries failed in the same way. An
+/// unavailable node counts as a failure only if `unavailable` is set, which is then used as the cause.
 pub(crate) fn failures(
     results: &[(RegionName, NodeResult)],
     unavailable: Option<&str>,

@@ -14,10 +14,11 @@ use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An incident ends when it has been gone for this long, so that a gap in the reports does not resolve it.
+/// An incident is closed once it has not been diagnosed for this long, so that a brief gap in the regions' health
+/// reports does not close it.
 const INCIDENT_END_DELAY: Duration = Duration::from_secs(10);
 
-/// Returns whether every incident of page severity is recorded in the state machine.
+/// Returns whether every incident that is severe enough to page an operator is recorded in the state machine.
 pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
     open_incident_commands(machine, &incidents(machine, &diagnose(machine), local)).is_empty()
 }

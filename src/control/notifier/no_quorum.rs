@@ -1,7 +1,9 @@
-//! Pages from a node that has no quorum. No leader may exist, so this page is not recorded in the log.
+//! Pages the operators from a node that has no quorum. There may be no leader, so this alert is not recorded in the
+//! log.
 //!
-//! A node cannot tell a lost quorum from its own region being cut off. Its alert therefore has the name of its region,
-//! like the alert that a leader would open for that region, and receivers merge the two.
+//! A node cannot distinguish a cluster-wide loss of quorum from its own region being cut off. The alert is therefore
+//! named after the node's region, like the alert that a leader would open for that region, and receivers merge the two
+//! alerts.
 
 use crate::service::Service;
 use crate::views::diagnoses;
@@ -19,7 +21,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for retries, and for repeating the page to a receiver that does not persist alerts.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
-/// The minimum time without a quorum before a page. It exceeds a cluster restart, whatever the detection time.
+/// The minimum time without a quorum before operators are paged. It is longer than a cluster restart takes, however
+/// short the configured failure detection time is.
 const PAGE_AFTER_MIN: Millis = Millis::secs(30);
 const RESOLVE_ATTEMPTS: usize = 10;
 
@@ -29,7 +32,8 @@ pub(super) async fn run(service: &Service) {
         let Some(record) = confirmed_quorum_loss(service) else { continue };
         let paged = page_until_quorum_returns(service, &record).await;
         let ended = now(service);
-        // The leader resolves the alert if it has opened it too. Its record arrives with the log.
+        // If the leader opened the same alert, the leader also resolves it. Wait for this node's log to catch up, so
+        // that the leader's incident record is visible.
         tokio::time::sleep(POLL_INTERVAL).await;
         let is_known = service.read_machine(|machine, _| {
             let known = machine.incidents().get(&record.opening.subject);
@@ -60,7 +64,7 @@ fn confirmed_quorum_loss(service: &Service) -> Option<IncidentRecord> {
     })
 }
 
-/// Follows the escalation ladder until the quorum is back. Returns the drivers that delivered the page.
+/// Pages each escalation level in turn until the quorum is back. Returns the drivers that delivered the alert.
 async fn page_until_quorum_returns(service: &Service, record: &IncidentRecord) -> BTreeSet<Name> {
     let (notice, clock) = (page(&record.opening, record.opened), &service.deps().platform.clock);
     let (begun, mut paged) = (clock.boot(), BTreeSet::new());

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 /// Maximum delay before a new or resolved alert is sent.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Matches the interval at which Prometheus repeats an alert.
+/// How often an alert is resent. Prometheus uses the same interval.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// Matches how long Prometheus repeats a resolved alert, so that a restarting receiver still gets it.
+/// How long a resolved alert is still resent, so that a restarting receiver gets it. Prometheus uses the same duration.
 const RESOLVED_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// The alerts that are being repeated to one driver.
@@ -76,8 +76,8 @@ impl FailingReminders {
     }
 }
 
-/// Repeats each scope's holder to the traffic drivers. This is a no-op unless a load balancer was reloaded and lost its
-/// routing.
+/// Tells the traffic drivers again which region holds each scope. This has no effect unless a load balancer was
+/// reloaded and lost its routing.
 async fn repeat_traffic_notices(service: &Service) {
     let mut failing = FailingReminders::default();
     loop {

@@ -6,7 +6,7 @@ use crate::problem::{ApiError, ApiResult};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// Covers forwarding a proposal to the leader, its commit and the response.
+/// The time limit for forwarding a proposal to the leader, committing it and receiving the response.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Forwards a proposal to the leader. The error tells whether the proposal may still have taken effect.
@@ -56,7 +56,8 @@ async fn send(
         Ok(reply) => decode(&reply).map_err(|_| ApiError::OutcomeUnknown),
         Err(CallError::Unreachable) => Err(ApiError::NoLeader),
         Err(CallError::TimedOut) => Err(ApiError::OutcomeUnknown),
-        // One of the two nodes was wiped or replaced, so the peer cannot be this node's leader.
+        // The peer refuses this node because one of the two was wiped or replaced, so the peer cannot be this node's
+        // leader.
         Err(CallError::Refused(why)) => {
             tracing::warn!(to, why, "the leader rejected this node");
             Err(ApiError::NoLeader)

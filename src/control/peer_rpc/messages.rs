@@ -1,7 +1,7 @@
 //! The messages between nodes, and their encoding.
 //!
-//! A message is a version byte followed by JSON. From cluster version 3 on, a proposal has another version byte and
-//! its command is encoded as in the log, because older programs use source names in JSON.
+//! A message is a version byte followed by JSON. From cluster version 3 on, a proposal has a different version byte and
+//! its command is encoded as in the log, because the JSON form of a command depends on its field and variant names.
 
 use crate::history::OwnReport;
 use crate::log::{Committed, ProposeError};
@@ -44,11 +44,11 @@ pub enum PeerRequest {
     Credentials,
     /// Requests the members' replication progress from the leader.
     Members,
-    /// Delivers reports that the sender recorded without a quorum.
+    /// Delivers the health reports that the sender could not commit while it had no quorum.
     Late(Vec<OwnReport>),
-    /// Requests the current LogTime from the leader.
+    /// Asks the leader for the current [`LogTime`], the cluster's elapsed time.
     LogTime,
-    /// Asks the node to deliver a test or a traffic notice for the leader.
+    /// Asks the node to deliver a test notice or a traffic-routing notice on the leader's behalf.
     Deliver { driver: Name, notice: Box<NoticeSent> },
 }
 
@@ -82,7 +82,7 @@ pub enum PeerReply {
         /// The nodes that have recently probed the responding node.
         hears: Vec<u64>,
     },
-    /// The late reports were recorded in the history.
+    /// The response to [`PeerRequest::Late`]: the receiver has stored the reports in its on-disk history.
     Kept,
     Hello(Hello),
     /// The response to a status request.
@@ -95,7 +95,7 @@ pub enum PeerReply {
     Credentials(Option<Box<Credentials>>),
     /// The members' progress, which only the leader knows.
     Members(Vec<MemberProgress>),
-    /// The current LogTime; `None` unless the node is the leader.
+    /// The cluster's current elapsed time, or `None` if the responding node is not the leader.
     LogTime(Option<LogTime>),
     /// The result of a delivery.
     Delivered {
@@ -176,7 +176,7 @@ impl PeerReply {
                 ForwardError::Overloaded => ApiError::Overloaded,
                 ForwardError::TooLarge { why } => ApiError::bad_request(why),
                 ForwardError::OutcomeUnknown => ApiError::OutcomeUnknown,
-                // A retry will find the new leader.
+                // The leader is shutting down. Report "no leader", so that the client retries and finds the new leader.
                 ForwardError::Stopped => ApiError::NoLeader,
                 ForwardError::Refused { why } => ApiError::forbidden(why),
             }),

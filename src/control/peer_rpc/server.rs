@@ -53,7 +53,8 @@ fn refusal(why: String) -> PeerReply {
 }
 
 impl PeerHandler {
-    /// Records the reports that another node made without a quorum. Rejects reports for any region but its own.
+    /// Records the health reports that node `from` could not commit while it had no quorum. Rejects reports for any
+    /// region other than the sender's.
     fn record_late_reports(&self, from: u64, reports: Vec<OwnReport>) -> PeerReply {
         let region =
             self.0.read_machine(|machine, _| machine.cluster()?.config.region_of(from).cloned());

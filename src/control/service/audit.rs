@@ -42,12 +42,14 @@ impl Service {
         Ok(AuditPage { entries, start, end, through: None })
     }
 
-    /// Returns the positions of the entry before the oldest retained one, and of the newest entry.
+    /// Returns the bounds of the audit log: the position just before the oldest retained entry, and the position of the
+    /// newest entry.
     fn audit_span(&self) -> (Position, Position) {
         self.read_machine(|machine, _| (machine.audit_start().end, machine.audit_head().end))
     }
 
-    /// Returns the matches among the next [`SCAN_MAX`] entries. Stops at a gap, so that the client notices it.
+    /// Returns the entries that match `filter` among the next [`SCAN_MAX`] entries. Stops at a gap in the audit log, so
+    /// that the client notices the gap.
     async fn filtered_audit_page(
         &self,
         from: u64,
@@ -121,7 +123,8 @@ impl Service {
     /// Handles `GET /v1/audit/{seq}/proof`. Reads every entry up to the checkpoint, one page at a time.
     #[boxed]
     pub async fn audit_proof(&self, seq: u64, query: ReadQuery) -> ApiResult<Proof> {
-        // Read the start first, so that the checkpoint extends it even if old entries are pruned in between.
+        // Read the audit log's start before taking the checkpoint, so that the start cannot be later than the
+        // checkpoint even if old entries are pruned in between.
         let start = self.read_machine(|machine, _| machine.audit_start());
         let under = self.audit_checkpoint(query).await?;
         let (first, end) = (start.end.seq + 1, under.checkpoint.end.seq);

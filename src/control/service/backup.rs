@@ -119,8 +119,8 @@ impl Service {
         Ok(accepted)
     }
 
-    /// Returns a node address for each region in the backup: its entry in `moved`, or else the backup's address with
-    /// the node id from `node.yaml`.
+    /// Returns a node address for each region in the backup. A region that is listed in `moved` gets the address given
+    /// there. Any other region gets its address from the backup, with the node id from `node.yaml`.
     fn node_addresses_of(
         &self,
         begin: &Begin,

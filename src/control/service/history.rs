@@ -1,4 +1,5 @@
-//! Operations on this node's recorded history: simulations, incident exports and the refusal ledger.
+//! Operations on this node's recorded history: simulations, incident exports, and the list of reasons why a scope was
+//! not moved.
 
 use super::{Service, resolve_region, resolve_scope};
 use crate::history::{ReportHistory, day_of};

@@ -60,7 +60,8 @@ impl Service {
         let accepted = if initialize.min_cluster_version() <= version {
             self.submit_after_first_election(caller, initialize).await?
         } else {
-            // A node with an older program needs two commits. A worker's session must not come between.
+            // A node runs an older release that does not know `Initialize`, so create the cluster and raise its version
+            // in two separate commits. No worker may open a session between the two.
             let done = self.submit_after_first_election(caller, found).await?;
             if version > CLUSTER_VERSION_MIN {
                 let upgrade = Command::SetClusterVersion(SetClusterVersion { version });

@@ -103,7 +103,8 @@ impl Service {
         Ok(seen)
     }
 
-    /// Refuses to describe the cluster from a node that is empty or outdated, so that a client asks the next one.
+    /// Fails if this node's log is empty or the node does not count as a voter, so that the client asks another node
+    /// about the cluster.
     pub(super) fn ensure_current(&self) -> ApiResult<()> {
         match self.log().conditions().get(&self.log().node()) {
             Some(condition) => Err(ApiError::not_ready(format!("this node {condition}"))),
@@ -112,7 +113,8 @@ impl Service {
         }
     }
 
-    /// Refuses to call the cluster uninitialized if a peer belongs to one. Members reject a wiped node's calls.
+    /// Fails if any peer already belongs to a cluster, so that a node with a wiped disk does not treat the cluster as
+    /// uninitialized. A peer that rejects this node's calls counts as belonging to a cluster.
     pub(super) async fn ensure_peers_are_uninitialized(&self) -> ApiResult<()> {
         let is_member = async |peer: &u64| match peer_rpc::call(
             self.log(),

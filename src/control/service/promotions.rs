@@ -46,7 +46,7 @@ impl Service {
             let plan = request.plan.as_deref();
             let plan =
                 plan.map(|named| check_plan_hash(named, decision.plan.hash())).transpose()?;
-            // Only the real request needs a reason.
+            // A dry run needs no reason from the user, so supply a placeholder.
             let reason = request.reason.clone().or_else(|| Some("a dry run".to_owned()));
             let command = command(resolved, request.at, reason, plan)?;
             let refusal = dry_run::try_command(machine, &caller.actor, command).err();
@@ -208,7 +208,8 @@ impl Service {
     }
 }
 
-/// Builds the command for a dry run or a real request. With `at`, it proposes a scheduled switchover.
+/// Builds the command for a promotion request or its dry run. If the request has a start time (`at`), the command
+/// proposes a scheduled switchover.
 fn command(
     ResolvedRequest { proposed, from }: ResolvedRequest,
     at: Option<WallTime>,

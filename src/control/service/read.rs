@@ -37,7 +37,8 @@ impl Default for ReadQuery {
 pub(crate) struct StatusInputs {
     /// The applied index and the wall time. The age of each sink's data depends on the time.
     pub moment: (u64, WallTime),
-    /// The scope and the calling user. The user matters because the controller's cooldown does not apply to users.
+    /// The scope and the calling user. The status depends on the user, because the cooldown between moves applies only
+    /// to the controller and not to users.
     pub scope_and_user: (ScopeId, Option<OperatorId>),
 }
 
@@ -62,7 +63,8 @@ impl Service {
             let confirmed = self.log().read(Consistency::Linearizable).await;
             last = confirmed.ok().map(|info| info.index);
         }
-        // Clients learn only committed indexes, so an index beyond a confirmed read is a client error.
+        // Clients only ever learn committed indexes. If a quorum has confirmed that the log ends before the requested
+        // index, the request is invalid.
         Err(match last.filter(|last| *last < index) {
             Some(last) => {
                 ApiError::bad_request(format!("there is no index {index}: the last is {last}"))
@@ -88,7 +90,8 @@ impl Service {
         })
     }
 
-    /// Returns what this node knows about incidents besides the replicated state.
+    /// Returns the inputs to incident detection that are not in the replicated state: this node's region, the time, and
+    /// the nodes that do not count as voters.
     pub(crate) fn local_view(&self) -> LocalView {
         let (region, conditions) = (self.region().clone(), self.log().conditions());
         LocalView { region, wall: self.cluster_time(), conditions }

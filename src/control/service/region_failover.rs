@@ -52,8 +52,8 @@ fn user(caller: &Caller) -> OperatorId {
     caller.operator().cloned().unwrap_or_else(|| OperatorId::from(""))
 }
 
-/// Returns a request or an approval for each move that the caller has seen and may approve. All are tried out first,
-/// so that a refusal changes nothing.
+/// Returns a command that requests or approves each scope's failover, for the failovers that the caller has seen and
+/// may approve. Every command is first tested in a dry run, so that nothing changes if one of them would be refused.
 fn commands(
     machine: &Machine,
     caller: &Caller,
@@ -94,7 +94,7 @@ fn commands(
         };
         match dry_run::try_command(machine, &caller.actor, command.clone()) {
             Ok(_) => commands.push(command),
-            // A role may be limited to a tier or a region.
+            // Skip a scope that the caller's role does not cover, because a role may be limited to a tier or a region.
             Err(refusal @ Refusal::NotAllowed { .. }) => forbidden = Some(refusal),
             Err(refusal) => return Err(refusal.into()),
         }

@@ -116,7 +116,8 @@ impl Service {
         check_reason_length(request.reason.as_deref())?;
         let change =
             self.read_machine(|machine, _| machine.rules().get(&rule).map(|r| r.change.clone()));
-        // Members may have changed since the request.
+        // Repeat the checks against the Raft members, because the members may have changed since the rule change was
+        // requested.
         match change {
             Some(Change::ClusterVersion { to, .. }) => self.check_all_nodes_support(to).await?,
             Some(Change::Configuration { edits }) => self.check_removed_regions(&edits)?,

@@ -1,4 +1,5 @@
-//! The sessions of workers and applications: open, renew, release and directives.
+//! Operations on the sessions of workers and applications: opening and renewing a session, releasing a lease, and
+//! streaming directives (the cluster's instructions to a session).
 
 use super::{ReadQuery, Service};
 use crate::caller::Caller;
@@ -30,13 +31,13 @@ use tokio::sync::mpsc;
 
 /// How long opening a session waits for this node to apply the committed entry.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
-/// Number of directive sets buffered for a slow reader. Each set supersedes the previous one.
+/// The number of directive lists buffered for a client that reads slowly. Each list replaces the previous list.
 const DIRECTIVES_BOUND: usize = 4;
 
 /// The versions that a renewing worker already has, so that unchanged data is not sent again.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 pub struct KnownVersions {
-    /// The log index of the worker's directives.
+    /// The log index at which the worker last received its directives (its instructions from the cluster).
     #[serde(rename = "directed")]
     pub directives_index: Option<u64>,
     /// The version of the worker's user table.
@@ -110,7 +111,8 @@ impl Service {
         let command = Command::Renew(Renew { session: session.clone(), seq, report });
         let Accepted { index, outcome } = self.submit_renewal(caller, command).await?;
         let renewed = renewed(outcome)?;
-        // Do not wait for the local apply: each directive's `rev` tells the worker how recent it is.
+        // Do not wait for this node to apply the renewal. Slightly old directives are safe, because each has a revision
+        // (`rev`) that tells the worker how recent it is.
         Ok(self.read_machine(|machine, at| RenewAnswer {
             index,
             wall: self.cluster_time(),
@@ -255,7 +257,8 @@ fn users_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option
     is_newer.then(|| PeopleTable { version: *version, people: people.clone() })
 }
 
-/// Returns the assignment of the caller's region, if the configuration is newer than that version.
+/// Returns the part of the configuration that tells the workers in the caller's region what to store. Returns `None`
+/// unless the caller is a worker and the configuration is newer than version `known`.
 fn assignment_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<Assignment> {
     let is_newer = is_worker(caller) && known < Some(machine.cluster()?.config.version);
     is_newer.then(|| Assignment::of(machine, &caller.spiffe.region.as_str().into()))?

@@ -36,7 +36,8 @@ impl Service {
             let candidate = application_actor(caller, &command);
             let qualified = candidate.clone().unwrap_or_else(|| qualified_actor(caller));
             authorize(machine, &qualified, &command)?;
-            // An older program could not even decode the entry in order to refuse it.
+            // Refuse a command that is too new for the cluster version before it reaches the log, because a node of an
+            // older release could not even decode the entry.
             let needs = command.min_cluster_version();
             if let Some(cluster) = machine.cluster().filter(|it| needs > it.version) {
                 return Err(Refusal::Version { needs, has: cluster.version }.into());
@@ -102,7 +103,7 @@ fn qualified_actor(caller: &Caller) -> Actor {
     }
 }
 
-/// Returns a service with its region, if the command is about an application's session.
+/// Returns the calling service's actor, qualified with its region, if the command concerns an application's session.
 fn application_actor(caller: &Caller, command: &Command) -> Option<Actor> {
     let Actor::Service(name) = &caller.actor else { return None };
     let session = match command {

@@ -21,9 +21,10 @@ use std::str::FromStr;
 
 /// The log fsync latency that the Raft timings must allow for.
 const FSYNC_LATENCY: Millis = Millis(5);
-/// A shorter detection time would mistake an election for a lost region.
+/// The minimum failure detection time. With a shorter time, a Raft election would be mistaken for a lost region.
 const DETECTION_MIN: Millis = Millis::secs(5);
-/// `limits.report_fresh` must span two reports, or every report would be stale half of the time.
+/// The minimum for `limits.report_fresh`, the age up to which a health report counts as current. It must cover two
+/// reporting intervals, or every report would be stale half of the time.
 const REPORT_FRESH_MIN: Millis = Millis::secs(2);
 /// Audit entries must be retained for two years.
 const AUDIT_KEPT_MIN: Millis = Millis::days(730);

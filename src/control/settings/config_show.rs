@@ -29,7 +29,7 @@ pub(super) fn read(file: &Reader) -> Result<ClusterConfig, SettingsProblems> {
         return Err(broken(format!("has {key}, which is not a known key")));
     }
     let checked = Reader::parse(&name, &write_cluster(&config))?.build(|r| cluster(r, None))?;
-    // The cluster owns its version and timings, so no file can change them.
+    // Keep the timings as given. The cluster itself manages its version and timings, so no file can change them.
     let checked = ClusterConfig { timing: config.timing, ..checked };
     match (ClusterConfig { version: checked.version, ..config }) == checked {
         true => Ok(checked),

@@ -60,7 +60,8 @@ pub struct PeerSettings {
 
 /// The default size limit of the history. It is enough for 90 days: three regions record about 40 MB a day.
 const HISTORY_BYTES_MAX: u64 = 4 << 30;
-/// The default rate limit per identity. A worker renews at most twice a second, and the rest is for scripts.
+/// The default API rate limit per identity. A worker renews its session at most twice a second, so the remaining
+/// allowance is for scripts.
 const REQUESTS_PER_SECOND: u32 = 200;
 /// The default folder for driver programs, which only the host's administrator can write to.
 const DEFAULT_PROGRAMS_DIR: &str = "/etc/cryptorun";

@@ -11,15 +11,17 @@ use cryptorun_platform::settings::Reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// An escalation ladder never needs more steps than there are drivers.
+/// The maximum number of escalation levels. There is never a need for more levels than there are notification drivers.
 const ESCALATION_LEVELS_MAX: usize = Notify::DRIVERS_MAX;
 /// The keys that select a driver's kind. Each driver has exactly one.
 const DRIVER_KINDS: [&str; 6] =
     ["pagerduty", "opsgenie", "slack", "webhook", "alertmanager", "command"];
-/// With a shorter wait, a page that is still being delivered would count as unanswered.
+/// The minimum time before an approval request counts as unanswered. With a shorter time, the notification could still
+/// be on its way to the approvers.
 const SILENCE_MIN: Millis = Millis::mins(1);
 
-/// Reads the notification drivers and the escalation ladder. Without a ladder, all drivers are notified at once.
+/// Reads the notification drivers and the escalation levels (`ladder`). Without escalation levels, all drivers are
+/// notified at once.
 pub(super) fn notify(r: &Reader) -> Notify {
     let map = r.map("notify");
     let drivers = drivers(&map, "drivers");

@@ -51,7 +51,7 @@ pub struct VenueSource {
 pub struct Dataset {
     pub name: String,
     pub tier: Tier,
-    /// The group of the scope that covers the dataset.
+    /// The group name of the scope that contains the dataset, such as `global` in `warm/global`.
     pub group: String,
     /// The region that the dataset may not leave.
     pub residency: Option<RegionName>,

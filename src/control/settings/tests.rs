@@ -150,7 +150,7 @@ fn notify_and_on_silence_sections_are_parsed() {
     assert_eq!(ladder, [(Millis::ZERO, "pager"), (Millis::mins(5), "phone")]);
     let policy = cluster.scopes[&ScopeId::new(Tier::Warm, "global")].on_silence.clone().unwrap();
     assert_eq!((policy.after, policy.people, policy.max_loss_rows), (Millis::mins(10), 1, 1000));
-    // Without a ladder, all drivers are notified at once.
+    // Without the `ladder` key, which lists the escalation levels, all drivers are notified at once.
     let flat = format!("{CLUSTER}{}", NOTIFY.split("  ladder").next().unwrap());
     let cluster = read_cluster_text("cluster.yaml", &flat, None).unwrap();
     assert_eq!(cluster.notify.ladder[0].ring.len(), 2);
@@ -199,7 +199,7 @@ fn traffic_drivers_are_parsed_and_validated() {
     let asked = ["balancer", "hold"].map(|name| cluster.traffic[&Name::new(name)].may_refuse);
     assert_eq!(asked, [false, true]);
     let ladder = NOTIFY.replace("bearer_file: /etc/token }", "may_refuse: true }");
-    // Only traffic drivers may refuse.
+    // The `may_refuse` option is valid only for traffic drivers, not for notification drivers.
     assert_rejected(&(CLUSTER.to_owned() + &ladder), "may_refuse");
     let wrong = TRAFFIC.replace("balancer: {", "pager: { alertmanager: 'http://x/',");
     let text = CLUSTER.to_owned() + NOTIFY + &wrong;

@@ -56,7 +56,8 @@ pub enum InvalidConfig {
 pub fn check_cluster(config: &ClusterConfig) -> Result<(), InvalidConfig> {
     let read = read_cluster_text("configuration", &write_cluster(config), None)
         .map_err(InvalidConfig::Problems)?;
-    // The cluster owns its version and timings, so no edit can change them.
+    // Ignore the version and the timings in this comparison. The cluster itself manages them, so no edit can change
+    // them.
     let same = ClusterConfig { version: config.version, timing: config.timing, ..read } == *config;
     same.then_some(()).ok_or(InvalidConfig::Inexpressible)
 }

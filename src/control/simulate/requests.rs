@@ -11,12 +11,13 @@ use cryptorun_core::model::scope::{Mode, Scope, ScopeId};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Afterwards, SimulatedAsk};
 
-/// Collects the controller's would-be requests from a sequence of states.
+/// Collects the promotions that the controller would have requested, from a sequence of state machine states.
 pub(super) struct RequestTracker<'w> {
     scope: &'w ScopeId,
     /// An alternative configuration that replaces the recorded one.
     alternative_config: Option<&'w ClusterConfig>,
-    /// The scope's assignment version while the last request in `found` is still open.
+    /// The scope's assignment version at the time of the last request in `found`, or `None` if that request is no
+    /// longer open. A different version means that the scope has moved.
     open: Option<u64>,
     found: Vec<SimulatedAsk>,
 }
@@ -77,7 +78,7 @@ fn ask(at: WallTime, machine: &Machine, scope: &Scope, wanted: SuggestedMove) ->
     }
 }
 
-/// Returns a copy of the state machine with the limits and the scope's policy taken from `rules`.
+/// Returns a copy of the state machine with the limits and the scope's policy taken from `config`.
 fn with_config(machine: &Machine, id: &ScopeId, config: &ClusterConfig) -> Machine {
     let mut other = machine.clone_without_history();
     if let Some(cluster) = machine.cluster() {

@@ -22,7 +22,7 @@ async fn healthy_cluster() -> Scenario {
 }
 
 impl Scenario {
-    /// Requests a switchover as ana, which also counts as her approval.
+    /// Requests a switchover as the user ana. The request also counts as her approval.
     async fn request_switchover(&self, to: &str) -> PromotionId {
         let body = format!(r#"{{"tier":"warm","to":"{to}","dry_run":false,"reason":"disks"}}"#);
         let (status, asked) = self.world.post::<Accepted>("ana", "/v1/promotions", &body).await;
@@ -48,7 +48,8 @@ impl Scenario {
         let kind = problem.name().to_owned();
         let entry = refusals.into_iter().last().unwrap();
         assert_eq!((&entry.actor, &entry.subject), (&person(user).actor, &id.to_string()));
-        // Two responses are reworded for users, but the audit entry's text is a stable format.
+        // For two error codes, the API response is reworded for users, while the audit entry keeps its original, stable
+        // text.
         let text = match kind.as_str() {
             "same_person" => format!("{user} stands behind {id} already; it needs another person"),
             "predicates" => {
@@ -101,7 +102,7 @@ async fn approval_of_cancelled_or_expired_promotion_is_refused() {
 async fn approval_outside_the_users_role_is_refused() {
     let scenario = healthy_cluster().await;
     let id = scenario.request_switchover("eu-west-1").await;
-    // The user oncall may approve only warm moves to us-west-2.
+    // The user `oncall` may approve only moves of warm scopes to us-west-2.
     let (status, kind, _) = scenario.approve_expecting_refusal("oncall", id).await;
     assert_eq!((status, kind.as_str(), scenario.approvals(id)), (403, "not_allowed", 1));
     let (status, kind, _) = scenario.approve_expecting_refusal("stranger", id).await;

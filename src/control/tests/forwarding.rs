@@ -202,7 +202,7 @@ async fn late_reports_are_recorded_only_for_the_senders_region() {
         // The second round simulates a resend after a lost acknowledgement.
         assert_eq!(send_late(vec![cut(WEST, 1), cut(WEST, 2)]).await, PeerReply::Kept);
     }
-    // The leader's own uncommitted report is recorded like any other report.
+    // A health report that the leader itself could not commit is recorded like any of its other reports.
     let own = Box::new(cut(EAST, 30));
     let line = HistoryLine { at: start + Millis::secs(3), what: LineBody::Report(own) };
     leader.service.deps().history.append(&line).unwrap();

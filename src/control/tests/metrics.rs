@@ -9,7 +9,8 @@ use cryptorun_platform::metrics::Metrics;
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
 const ALERT_TESTS: &str = include_str!("../../../config/prometheus/alerts.test.yaml");
 
-/// Counters of listeners and workers, which this fixture lacks. They also start at zero.
+/// The counters that belong to network listeners and workers, which this test fixture does not run. These counters also
+/// start at zero.
 const COUNTED_ELSEWHERE: [&str; 6] = [
     "cryptorun_data_consistency_errors_total",
     "cryptorun_quarantine_total",

@@ -15,7 +15,8 @@ async fn lose_holder_region(scenario: &mut Scenario, seconds: u64) {
     scenario.lose_region(EAST, 62 + seconds).await;
 }
 
-/// Returns a cluster in which only one scope needs approval. With several, one page would cover all requests.
+/// Returns a cluster in which only one scope's failover needs approval. With several such scopes, a single notification
+/// would cover all of their requests.
 fn one_scope_to_approve() -> World {
     let mut world = World::empty();
     world.config.scopes.get_mut(&"cold/global".parse().unwrap()).unwrap().mode = Mode::Observe;

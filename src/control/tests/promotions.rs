@@ -144,7 +144,8 @@ async fn expired_audit_entries_are_pruned_and_the_rest_verifies() {
     assert!((Millis::days(730)..=Millis::days(730 + 61)).contains(&age), "{age}");
     assert_eq!((verdict.broken_at, verdict.start), (None, page.start));
     assert_eq!(verdict.checked, page.end.seq - page.start.seq);
-    // A search from the pruned entry 1 does not stop at a gap.
+    // A search that starts at entry 1, which has been pruned, still reaches the end of the audit log instead of
+    // stopping as if at a gap.
     let path = "/v1/audit?from=1&about=warm/global";
     let found: AuditPage = world.get("ana", path).await;
     assert_eq!(found.through, Some(page.end.seq));

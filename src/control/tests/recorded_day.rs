@@ -19,7 +19,7 @@ const DAY_S: u64 = 24 * 60 * 60;
 const DIES_AT_S: u64 = 6 * 60 * 60;
 const BACK_AFTER_S: u64 = 20 * 60;
 
-/// Returns a node's own report of realistic size.
+/// Returns a history line with a node's health report of realistic size.
 fn own_report(scenario: &Scenario) -> HistoryLine {
     let wall = scenario.world.clock.wall();
     let paths = || BTreeMap::from([(WEST.into(), Path::up(70_000)), (EU.into(), Path::up(80_000))]);

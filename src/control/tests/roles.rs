@@ -71,7 +71,7 @@ async fn every_route_admits_exactly_its_required_role() {
     ];
     for (who, role) in callers {
         for route in ROUTES {
-            // Skip oncall, whose approver role covers only warm moves to us-west-2.
+            // Skip the user `oncall`, whose approver role covers only moves of warm scopes to us-west-2.
             if who.spiffe.id == "oncall"
                 && matches!(route.need, Permission::Role(least) if least > Role::Reader)
             {
@@ -202,7 +202,7 @@ async fn membership_change_is_validated_before_raft_is_changed() {
 async fn region_limited_role_cannot_pause_or_merge_forks() {
     let world = World::initialized().await;
     for path in ["/v1/reconciliations", "/v1/pauses"] {
-        // The user oncall may approve only warm moves to us-west-2.
+        // The user `oncall` may approve only moves of warm scopes to us-west-2.
         let (status, _) = world.post::<Problem>("oncall", path, &body(path)).await;
         assert_eq!(status, 403, "{path}");
     }

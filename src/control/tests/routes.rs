@@ -126,7 +126,7 @@ async fn unknown_wait_index_is_400_or_503_without_quorum() {
         world.json(&person("ana"), "GET", "/v1/regions?wait_index=99", "").await;
     assert_eq!((status, problem.name()), (400, "bad_request"));
     assert!(problem.detail.contains("no index 99: the last is"), "{}", problem.detail);
-    // Without a quorum, the node cannot tell whether the index exists.
+    // Without a quorum, the node cannot tell whether the requested log index exists.
     world.log.lose_quorum(Some(Millis::secs(9)));
     let path = "/v1/regions?wait_index=99&consistency=stale";
     let (status, problem): (u16, Problem) = world.json(&person("ana"), "GET", path, "").await;
@@ -143,7 +143,7 @@ async fn a_watcher_of_leases_gets_the_state_then_changes_then_progress() {
     let first = next().await;
     assert!(first.starts_with("event: state\n"), "{first}");
     assert!(first.contains("warm/eu") && first.contains("warm/global"), "{first}");
-    // Keep-alives are comments; the progress event comes within ten seconds.
+    // Skip the keep-alive messages, which are SSE comments. The progress event arrives within ten seconds.
     let progress = loop {
         let text = next().await;
         if !text.starts_with(':') {

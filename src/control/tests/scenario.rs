@@ -79,7 +79,8 @@ impl FakeWorker {
 pub(super) struct Scenario {
     pub world: World,
     workers: Vec<FakeWorker>,
-    /// The region that is down: it neither renews nor reports, and the others cannot reach it.
+    /// The region that is down, if any. Its worker does not renew its session, its node sends no health reports, and
+    /// the other regions cannot reach it.
     pub silent: Option<&'static str>,
     silent_for: u64,
     /// How far ahead the other regions measure the clock of us-east-1 to be.
@@ -125,7 +126,8 @@ impl Scenario {
         }
     }
 
-    /// Advances the clock second by second. In each one, every live region renews and reports.
+    /// Advances the clock second by second. In each second, every live region renews its worker's session and sends a
+    /// health report.
     pub async fn advance(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.world.clock.advance(Duration::from_secs(1));
@@ -237,7 +239,7 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     assert_eq!((asked.promotion.kind, asked.people_missing), (Kind::Failover, 2));
     assert_eq!(asked.promotion.requester, Actor::Controller);
     let status = scenario.status("ben").await;
-    // These workers serve only `warm/global`, so every other scope is listed too.
+    // These workers serve only `warm/global`, so the status also lists every other scope as needing attention.
     let subjects: Vec<_> = status.todo.iter().filter_map(|line| line.split(':').next()).collect();
     assert_eq!(
         subjects,
@@ -329,7 +331,7 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     let error = simulate_offline(folder.path(), &before).unwrap_err();
     assert!(error.to_string().contains("has no incident"), "{error}");
 
-    // The refusal ledger covers only the time before the failover was requested.
+    // The list of reasons why the scope did not move covers only the time before the failover was requested.
     let path = format!("/v1/refusals?tier=warm&since={start}&until={}", request.end);
     let (status, ledger): (u16, Refusals) = scenario.world.json(&ana, "GET", &path, "").await;
     assert_eq!((status, ledger.left_out), (200, 0));
@@ -379,7 +381,7 @@ async fn report_and_the_steps_it_enables_share_one_commit() {
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller's proposals commit.
     let sealing = |step: &StepRecord| step.step == Step::Seal && step.state == StepState::Started;
     assert!(scenario.promotion().await.promotion.steps.iter().any(sealing));
-    scenario.advance(1).await; // The sinks receive the directive and seal.
+    scenario.advance(1).await; // The sinks receive the `Seal` directive and carry it out.
     scenario.renew_worker(1).await;
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller process the renewal.
     scenario.world.log.set_commit_delay(COMMIT);

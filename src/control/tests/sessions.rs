@@ -103,7 +103,7 @@ async fn directives_are_pushed_when_they_change_and_only_then() {
         world.log.clone(),
         world.service.deps().platform.clone(),
     ));
-    // The worker's sink is reported by its renewal; the controller then reserves a first token.
+    // The worker reports its sink in a renewal. The controller then reserves the scope's first fencing token.
     let mut report = WorkerReport::default();
     report.scopes.insert("warm/global".parse().unwrap(), Default::default());
     let renew = RenewRequest { cluster: ClusterId(7), seq: 1, report };

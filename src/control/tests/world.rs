@@ -66,7 +66,7 @@ pub(crate) fn config() -> ClusterConfig {
     let text = include_str!("../../../config/cluster.yaml");
     let mut config = read_cluster_text("cluster.yaml", text, None).unwrap();
     config.name = "test".to_owned();
-    // These clusters start at version 1.
+    // Clear the market settings, because test clusters start at cluster version 1, which cannot replicate symbols.
     config.market = Default::default();
     let driver =
         |name: &str| (name.into(), driver(Way::Command { argv: vec![format!("/bin/{name}")] }));
@@ -95,7 +95,7 @@ pub(crate) struct World {
 pub(crate) struct FakeSender {
     pub sent: Mutex<Vec<(String, NoticeSent)>>,
     pub failing: Mutex<Option<String>>,
-    /// The active and the resolved alerts of each reminder.
+    /// The active and the resolved alerts of each call to `remind`.
     pub reminded: Mutex<Vec<(Vec<String>, Vec<String>)>>,
 }
 

@@ -1,4 +1,5 @@
-//! The cause and the next command for each vacant scope and each diagnosis that needs an operator.
+//! Builds the advice that `status` prints: the cause, and the command to run next, for each scope without a holder and
+//! each diagnosis that needs an operator.
 
 use cryptorun_core::controller::explain::explain;
 use cryptorun_core::controller::feed_stand_in::{HandBackBlocker, hand_back_blocker};
@@ -44,7 +45,8 @@ impl Advice<'_> {
     fn vacancy(&self) -> Option<String> {
         let Self { machine, scope, .. } = *self;
         let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
-        // A request that waits for approval has a line of its own.
+        // Say nothing if the scope has a holder, or if a promotion is waiting for approval, because `status` already
+        // has a line for that promotion.
         if machine.live_lease(&scope.id).is_some() || open.any(|it| it.state == State::Waiting) {
             return None;
         }
@@ -57,7 +59,8 @@ impl Advice<'_> {
         Some(format!("{} has no holder: {cause}; {next}", scope.id))
     }
 
-    /// Reports withheld candles. Does not use the clock diagnosis, because the quarantine lasts a minute longer.
+    /// Returns a warning if readers get no new candles because the holder's clock is quarantined (too wrong to trust).
+    /// This checks the quarantine itself, which lasts a minute longer than the diagnosis of the wrong clock.
     fn withheld_candles(&self) -> Option<String> {
         let Self { machine, scope: Scope { id, assigned, policy, .. }, .. } = *self;
         machine
@@ -146,7 +149,7 @@ impl Advice<'_> {
         (cause, next)
     }
 
-    /// Returns whether a region's workers report, and none of them is configured for the scope.
+    /// Returns whether a region has workers that renew their sessions, but none of them is configured for the scope.
     fn is_unconfigured(&self, region: &RegionName) -> bool {
         let sessions = self.machine.live_workers();
         let mut own = sessions.filter(|it| it.region == *region && it.renew_seq > 0).peekable();
@@ -200,7 +203,8 @@ impl Advice<'_> {
         })
     }
 
-    /// Returns the command that moves the scope to another region, or that explains why none can.
+    /// Returns the command that moves the scope to another region. If no region can take the scope, returns the command
+    /// that explains why.
     fn move_elsewhere_advice(&self) -> String {
         let (members, assigned) = (&self.scope.policy.members, &self.scope.assigned);
         let others = || members.iter().filter(|region| *region != assigned);

@@ -13,7 +13,8 @@ use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{DryRun, PromotionStatus};
 
-/// Returns a promotion with its current decision, missing approvals and changed facts.
+/// Returns a promotion's status: its current decision, the number of missing approvals, and the conditions that have
+/// changed since it was requested.
 pub fn promotion_status(
     machine: &Machine,
     promotion: &Promotion,
@@ -46,7 +47,7 @@ pub fn promotion_status(
     }
 }
 
-/// Returns the promotion's notification receipts, including failures, oldest first.
+/// Returns the recorded result of each notification about the promotion, including failures, oldest first.
 fn receipts_for(machine: &Machine, promotion: &Promotion) -> Vec<Receipt> {
     let subject = promotion.id.to_string();
     let about = |receipt: &&Receipt| receipt.call.notice.subject == subject;
@@ -55,7 +56,8 @@ fn receipts_for(machine: &Machine, promotion: &Promotion) -> Vec<Receipt> {
     found
 }
 
-/// Returns the facts that an approval would be bound to now.
+/// Returns the current values of everything that an approval depends on: the scope's assignment, the target, the plan,
+/// the conditions' verdicts and the possible data loss.
 fn current_bound_facts(
     machine: &Machine,
     promotion: &Promotion,
@@ -92,8 +94,9 @@ pub fn dry_run(machine: &Machine, decision: Decision, refusal: Option<Refusal>) 
     }
 }
 
-/// Estimates the pause in writes during a switchover: three round trips between the two regions for the stop, barrier
-/// and handover, plus a few fsyncs. Zero for other kinds, where writes have already stopped.
+/// Estimates how long writes pause during a switchover: three round trips between the two regions (for the stop,
+/// barrier and handover steps), plus a few fsyncs. Returns zero for other kinds of promotion, where writes have already
+/// stopped.
 fn write_pause(machine: &Machine, decision: &Decision) -> Millis {
     const SYNCS: Millis = Millis(100);
     if decision.kind != Kind::Switchover {

@@ -23,7 +23,8 @@ use std::sync::Mutex;
 /// Each region's sink of a scope: the reporting session and its report.
 pub type RegionSinks<'m> = BTreeMap<RegionName, (&'m Session, &'m ScopeReport)>;
 
-/// Returns a scope's status, with the moves open to user `by`. The controller's cooldown does not apply to users.
+/// Returns a scope's status, including the moves that the user `by` could request. The cooldown between moves applies
+/// only to the controller, not to users.
 pub fn scope_status(
     (machine, index): (&Machine, u64),
     scope: &Scope,
@@ -64,7 +65,7 @@ pub fn live_holder<'m>(machine: &'m Machine, scope: &Scope) -> Option<&'m Sessio
     lease_left(machine, scope).and_then(|_| holder_session(machine, scope))
 }
 
-/// Returns the lease's remaining LogTime, or `None` if the scope has no live lease.
+/// Returns the time until the scope's lease expires, or `None` if the scope has no live lease.
 pub fn lease_left(machine: &Machine, scope: &Scope) -> Option<Millis> {
     let left = machine.lease_expires(scope)?.since(machine.now().log);
     (left > Millis::ZERO).then_some(left)
@@ -75,7 +76,8 @@ pub fn sinks_of<'m>(machine: &'m Machine, scope: &ScopeId) -> RegionSinks<'m> {
     let mut found: RegionSinks<'m> = BTreeMap::new();
     for session in machine.sessions().values().filter(|it| it.key.may_serve(scope)) {
         let Some(report) = session.report.scopes.get(scope) else { continue };
-        // A newer standby of an application does not replace the holder.
+        // For an application scope, prefer the session that holds the lease over a newer standby session in the same
+        // region.
         let holds =
             |s: &Session| scope.is_application() && machine.held_by(&s.key).next().is_some();
         let rank = |s: &Session| (holds(s), !s.barred, s.opened_at, s.renewed_at);
@@ -122,7 +124,8 @@ fn sink(
     let reported = machine.now().log.since(session.renewed_at);
     // `age` keeps growing while the sink applies nothing new, whatever the cause.
     let age = age(machine, scope, report, wall).map(|of_record| match scope.id.tier {
-        // From this cluster version on, the watermark is the time up to which the copy's newest source is proven.
+        // From this cluster version on, the watermark is the latest time up to which the copy is known to have all
+        // trades of at least one source, so the age is measured from the watermark.
         Tier::Warm | Tier::Cold
             if machine.has_cluster_version(PROOFS_SINCE) && report.watermark.0 > 0 =>
         {
@@ -173,7 +176,7 @@ fn sink(
 /// Classifies the age of a sink's data by its tier's warning and critical thresholds.
 fn level_of(tier: Tier, age: Millis) -> Level {
     let (warn, crit) = match tier {
-        // A hot scope's age is that of its heartbeats, not of its trades.
+        // For a hot scope, the age is measured from its last heartbeat, not from its last trade.
         Tier::Hot | Tier::Warm | Tier::App => (Millis::secs(90), Millis::secs(300)),
         Tier::Cold => (Millis::mins(10), Millis::mins(30)),
     };
@@ -184,13 +187,14 @@ fn level_of(tier: Tier, age: Millis) -> Level {
     }
 }
 
-/// Warns if the holder has uncovered symbols, because its batches look fresh even when some symbols have stalled.
+/// Returns the warning level if the holder receives no trades for some symbols. The age of its data would not show
+/// this, because the other symbols keep its batches recent.
 fn level_of_feeds(holds: bool, uncovered: &[String]) -> Level {
     if holds && !uncovered.is_empty() { Level::Warn } else { Level::Ok }
 }
 
-/// Caches each scope's promotion candidates for the last requested log index. Reads are more frequent than log entries,
-/// and a decision depends only on the state machine.
+/// Caches, for the last requested log index, the regions that each scope could move to. This helps because reads are
+/// more frequent than log entries, and the result depends only on the state machine.
 #[derive(Default)]
 pub struct CandidateCache(Mutex<(u64, BTreeMap<CacheKey, Vec<Candidate>>)>);
 
