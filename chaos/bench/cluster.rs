@@ -55,7 +55,7 @@ pub struct BenchCluster {
     workers: Vec<Arc<ClientTls>>,
 }
 
-/// The directory, binary and ports that a benchmark's lab uses.
+/// The directory, binary and ports of the local test cluster (the lab) that a benchmark runs.
 #[derive(Clone, Debug, Args)]
 pub struct BenchLabArgs {
     /// Working directory, on the disk to be measured; emptied first
@@ -81,7 +81,8 @@ fn default_program() -> PathBuf {
 impl BenchLabArgs {
     /// Returns lab options that use the subdirectory `name`.
     pub fn lab(&self, name: &str) -> DemoOptions {
-        // Without a free block, the lab fails on the default ports, and names the process that has one of them.
+        // If no port range is free, use the default ports. The lab then fails to start, with an error that names the
+        // process that occupies a port.
         let base_port =
             self.base_port.or_else(|| Some(FREE_PORTS.as_ref()?.0)).unwrap_or(BASE_PORT);
         DemoOptions::lab(self.program.clone(), self.data.join(name), base_port)
@@ -98,13 +99,13 @@ impl BenchCluster {
         let lab = Lab::prepare(&DemoOptions {
             fast: rtt_ms == [0; 3],
             rtt: Some(RegionLinks(rtt_ms.map(Duration::from_millis))),
-            live: true, // No simulated venue is needed.
+            live: true, // Live mode skips the simulated venue, which this benchmark does not need.
             requests_per_second: REQUESTS_PER_SECOND,
             ..options
         })
         .await?;
-        // This changes only the session timers; Raft's timers are set per node. HTTP/2 writers repeat one renewal,
-        // which does not extend the session, so the TTL must outlast the run.
+        // The `wan` profile lengthens only the session timers; Raft's timers are set per node. The session TTL must
+        // outlast the run, because HTTP/2 writers repeat the same renewal, which does not extend the session.
         edit_cluster_config(&lab, |text| text.replacen("profile: local", "profile: wan", 1))?;
         let workers = issue_certificates(&lab, clients).context("certificates")?;
         lab.start("node").await?;
@@ -171,7 +172,8 @@ impl BenchCluster {
         for (n, connection) in self.shared_connections(count).enumerate() {
             let ((open, path), cluster) = (open_session_request(&worker_name(n)), self.id);
             let renew = move |_: u64, previous: &[u8]| renewal_request(&path, cluster, 1, previous);
-            // Only the first client opens the session. The others start after all clients are prepared.
+            // Only the first client of a connection opens the session. That is enough, because the load starts only
+            // after every client has sent its setup requests.
             let mut setup_requests = vec![open, renew(0, &[])];
             clients.extend((0..CLIENTS_PER_CONNECTION).map(|_| Client {
                 connection: connection.clone(),
@@ -244,7 +246,7 @@ pub async fn start_full_lab(options: DemoOptions) -> Result<Lab, BenchError> {
     }
 }
 
-/// Starts a prepared lab, and waits until the first region writes and the others have caught up.
+/// Starts a prepared lab, and waits until the first region is writing and the other regions have caught up with it.
 pub async fn start_prepared_lab(lab: &Lab) -> Result<(), BenchError> {
     lab.start("venue").await?;
     lab.start("node").await?;
@@ -302,8 +304,9 @@ fn open_session_request(worker: &str) -> (LoadRequest, String) {
     (request, format!("/v1/sessions/{worker}.{boot:016x}/renew"))
 }
 
-/// Returns the query string in which a worker reports its known versions: the directives index from the previous
-/// response, and a maximal user table version, since that table never changes here.
+/// Returns the query string with which a worker tells the node what it has already received: the log index of its
+/// directives, taken from the previous response, and the version of the user table. The user table never changes here,
+/// so the highest possible version is sent.
 fn known_versions_query(previous_response: &[u8]) -> String {
     const FIELD: &[u8] = b"\"directed\":";
     let at = previous_response.windows(FIELD.len()).position(|part| part == FIELD);
@@ -336,7 +339,7 @@ fn worker_name(n: usize) -> String {
     format!("bench-{n}")
 }
 
-/// Cannot fail: all values serialized here are structs with string keys.
+/// Serializes `value` as JSON. This cannot fail, because all values serialized here are structs with string keys.
 fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).unwrap_or_default().into()
 }
@@ -377,7 +380,7 @@ impl Admin {
         loop {
             let init = Request::json(Method::POST, "/v1/cluster/init", json(&request));
             match self.client.send(&self.nodes[0], init, READY_TIMEOUT).await {
-                // The process has not opened its port yet.
+                // The node has not opened its port yet, so retry.
                 Err(HttpError::NotSent { .. }) => tokio::time::sleep(POLL_INTERVAL).await,
                 sent => {
                     let checked = sent.map_err(BoxError::from).and_then(successful);

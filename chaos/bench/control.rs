@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use std::time::Duration;
 
 const DEFAULT_CLIENT_COUNTS: [usize; 3] = [1, 16, 64];
-/// Round-trip times between the regions, in ms. The first is to the leader's nearest peer.
+/// Round-trip times between the regions, in ms. The first value is the time between the leader and its nearest peer.
 const WAN_RTT_MS: [u64; 3] = [70, 130, 140];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -95,7 +95,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 struct Workload {
     group: RowGroup,
     label: &'static str,
-    /// Each builds the given number of clients for one system.
+    /// Builds the given number of load clients for cryptorun.
     ours: fn(&BenchCluster, usize) -> Vec<Client>,
     peer: fn(&Etcd, usize) -> Vec<Client>,
     threshold: fn(usize, &Ratios) -> Option<PerfThreshold>,

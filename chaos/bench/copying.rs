@@ -65,7 +65,7 @@ pub struct Options {
 
 /// Runs the benchmark and prints the results. Returns false if a threshold is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
-    // In production each region is its own process. Here both share a runtime with one thread per core.
+    // In production each region is its own process. Here both regions share one runtime, with one thread per core.
     let measured = std::thread::spawn(move || -> Result<bool, BoxError> {
         tokio::runtime::Runtime::new()?.block_on(measure(&options))
     });
@@ -98,7 +98,7 @@ async fn measure(options: &Options) -> Result<bool, BoxError> {
     }
     let target = start(TARGET_REGION, SOURCE_REGION).await?;
     target.set_peer_address(&source, start_link(source.addr, WAN_RTT).await?);
-    target.time_fetch(&many[..1]).await?; // Establishes the connection before timing starts.
+    target.time_fetch(&many[..1]).await?; // Fetch one file first, so that the connection is established before timing starts.
     let (singly, together) = many[1..].split_at(SEQUENTIAL_FILES);
     let mut one = Vec::new();
     for file in singly {

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Number of keys that the clients cycle through, comparable to the leases of a large installation.
+/// Number of keys that the clients cycle through. It is comparable to the number of leases in a large installation.
 const KEYS: u64 = 10_000;
 const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,7 +31,7 @@ pub struct Etcd {
     leader: SocketAddr,
     /// Process name and client address of each member.
     members: Vec<(String, SocketAddr)>,
-    /// Keeps other labs off the ports of a member that is down.
+    /// Reserves the cluster's port range, so that no other test cluster takes the ports of a member while it is down.
     _reservation: TcpListener,
 }
 
@@ -94,7 +94,8 @@ impl Etcd {
         Ok(())
     }
 
-    /// Returns clients that put a value of a renewal's size under each key in turn.
+    /// Returns clients that cycle through the keys, and put a value as large as a cryptorun renewal request under each
+    /// key.
     pub fn writers(&self, count: usize) -> Vec<Client> {
         let value = STANDARD.encode(vec![b'v'; write_bytes()]);
         let body = move |n| json!({"key": key(n), "value": value}).to_string().into();

@@ -146,7 +146,7 @@ pub fn trade(id: u64, at_us: u64) -> FeedEvent {
 
 /// Resource use of the workers while they ingest the simulated market.
 pub struct WorkerUsage {
-    /// Average over the workers.
+    /// Megabytes that a worker stores per hour, averaged over the workers.
     pub stored_mb_per_hour: f64,
     /// Bytes sent between one pair of regions, in both directions, per byte that a worker stores.
     pub sent_ratio: f64,
@@ -159,14 +159,14 @@ pub struct WorkerUsage {
 }
 
 async fn measure_at_trade_rate(options: &Options, trades: u32) -> Result<WorkerUsage, BenchError> {
-    let default_rate = 8; // Default trades per second of both pairs together.
+    let default_rate = 8; // The venue's default trades per second, summed over both trading pairs.
     let trade_rate_factor = (trades / default_rate).max(1);
     let lab = DemoOptions { trade_rate_factor, pairs: 2, ..options.lab_args.lab("market") };
     run_and_measure_workers(lab, Duration::from_secs(options.secs)).await
 }
 
-/// Starts a lab and measures its workers for `span`. Does not use the fast timers, with which most of the work would be
-/// lease renewals.
+/// Starts a lab and measures its workers for `span`. The lab's shortened timers are not used, because lease renewals
+/// would then be most of the measured work.
 pub async fn run_and_measure_workers(
     lab: DemoOptions,
     span: Duration,
@@ -177,8 +177,8 @@ pub async fn run_and_measure_workers(
     watched
 }
 
-/// Waits until each region has loaded its order books: over 80% are fresh and the count is stable. Pairs that the venue
-/// has suspended stay stale.
+/// Waits until each region has loaded its order books: over 80% of the books are fresh, and the number of fresh books
+/// is stable. The books of trading pairs that the venue has suspended never become fresh.
 async fn wait_for_books(lab: &Lab, ana: &Operator) -> Result<(), BenchError> {
     let priced = async {
         for site in &lab.sites {
@@ -205,7 +205,7 @@ async fn measure_workers(lab: &Lab, span: Duration) -> Result<WorkerUsage, Bench
     let ana = Operator::new(lab, "ana")?;
     let workers = cluster::pids_of(lab, "worker");
     wait_for_books(lab, &ana).await?;
-    tokio::time::sleep(Duration::from_secs(10)).await; // Lets the remaining startup work finish.
+    tokio::time::sleep(Duration::from_secs(10)).await; // Let the workers finish their remaining startup work.
     let sample = async || (tiers::traffic(lab, &ana).await, cpu_us(&workers), SystemClock.boot());
     let ((stored, sent), cpu, begun) = sample().await;
     tokio::time::sleep(span).await;
@@ -216,7 +216,8 @@ async fn measure_workers(lab: &Lab, span: Duration) -> Result<WorkerUsage, Bench
     let complete_sources =
         streams.iter().filter(|it| it.last.is_some() && it.missing.is_empty()).count();
     let (secs, count) = ((ended - begun).as_secs_f64(), workers.len().max(1) as f64);
-    // Three regions form three pairs, so the ratio of the totals is also that of one pair to one worker.
+    // There are as many pairs of regions as workers (three), so total bytes sent divided by total bytes stored equals
+    // the traffic of one pair of regions divided by the storage of one worker.
     Ok(WorkerUsage {
         stored_mb_per_hour: (stored_after - stored) as f64 / secs / count * 3600.0 / 1e6,
         sent_ratio: (sent_after - sent) as f64 / (stored_after - stored) as f64,

@@ -124,8 +124,8 @@ async fn measure_region_loss(options: &Options) -> Result<bool, BenchError> {
         <= 7_000.0)
 }
 
-/// Measures the time from a grant to fresh candles. The current and the older binary alternate, so that both see the
-/// same host load.
+/// Measures the time from a failover's lease grant until fresh candles are served. Runs of the current and the older
+/// binary alternate, so that both see the same host load.
 async fn measure_fresh_candles(options: &Options) -> Result<bool, BenchError> {
     let (mut own, mut older) = (Vec::new(), Vec::new());
     for _ in 0..options.fresh {

@@ -38,7 +38,7 @@ const BEST_BID: i64 = 871_230;
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Number of rounds; each measures the intake and the baseline
+    /// Number of rounds; each measures cryptorun's frame processing and the serde_json baseline
     #[arg(long, default_value_t = 7)]
     rounds: usize,
     /// Number of pairs that workers follow at each of four venues

@@ -26,17 +26,18 @@ pub struct HistorySize {
     pub days: usize,
 }
 
-/// A typical size and ten times that size. The number of symbols is the same, because it does not grow with age.
+/// A typical history size and ten times that size. Both have the same number of symbols, which does not grow with a
+/// cluster's age.
 pub const SIZES: [HistorySize; 2] = [
     HistorySize { promotions: 100, audit: 10_000, symbols: 300, days: 3 },
     HistorySize { promotions: 1_000, audit: 100_000, symbols: 300, days: 30 },
 ];
 
-/// How much a metric may grow from the first size to the second.
+/// How much a metric may grow when the history becomes ten times as large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AllowedGrowth {
     Constant,
-    /// For operations that read the whole history.
+    /// The metric may grow in proportion to the history, because the operation reads all of it.
     Linear,
 }
 
@@ -50,10 +51,10 @@ impl AllowedGrowth {
     }
 }
 
-/// A row's label, its allowed growth, and how its value is obtained.
+/// Defines a row of the results table: its label, its allowed growth, and how its value is obtained.
 type RowSpec<T> = (&'static str, AllowedGrowth, T);
 
-/// Returns the rows for `specs`, each with the medians of the samples of both sizes.
+/// Builds a results row for each of `specs`, with the median of the samples at each history size.
 fn median_rows<M>(specs: Vec<RowSpec<impl Fn(&M) -> f64 + Copy>>, samples: &[Vec<M>]) -> Vec<Row> {
     let values =
         |metric| [0, 1].map(|size: usize| median(samples[size].iter().map(metric).collect()));
@@ -62,7 +63,7 @@ fn median_rows<M>(specs: Vec<RowSpec<impl Fn(&M) -> f64 + Copy>>, samples: &[Vec
     specs.into_iter().map(row).collect()
 }
 
-/// One metric, measured at both sizes.
+/// A row of the results table: one metric, measured at both history sizes.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The metric's name and unit.

@@ -22,7 +22,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 pub struct Http1Client {
     stream: Box<dyn Stream>,
     write_buffer: Vec<u8>,
-    /// The bytes received so far of the latest response.
+    /// The bytes of the latest response that have been received so far.
     read_buffer: Vec<u8>,
     /// Offset of the response body in `read_buffer`.
     body_offset: usize,

@@ -1,6 +1,7 @@
 //! HTTP/2 client of the load generator. Multiplexes JSON or gRPC requests over one connection.
 //!
-//! It uses `h2` directly, because the generator's CPU cost is part of the method: it shares its cores with the servers.
+//! It uses `h2` directly to keep its CPU use low, because the load generator shares its cores with the servers that it
+//! measures.
 
 use crate::http1::{self, Stream};
 use crate::load::{LoadRequest, ServerEndpoint};
@@ -116,7 +117,7 @@ pub fn encode_grpc(fields: &[&[u8]]) -> Bytes {
         message.put_slice(field);
     }
     let mut whole = BytesMut::with_capacity(5 + message.len());
-    whole.put_u8(0); // Not compressed.
+    whole.put_u8(0); // The first byte of a gRPC message is the compression flag; 0 means uncompressed.
     whole.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
     whole.put_slice(&message);
     whole.freeze()
@@ -128,7 +129,7 @@ mod tests {
 
     #[test]
     fn grpc_encoding_matches_protobuf_wire_format() {
-        // PutRequest { key: "k", value: 300 bytes }.
+        // The test message is etcd's `PutRequest`, with the key "k" and a value of 300 bytes.
         let value = vec![7; 300];
         let written = encode_grpc(&[b"k", &value]);
         assert_eq!(&written[..5], [0, 0, 0, 1, 50]);

@@ -64,7 +64,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 
 /// Returns the configuration in the demo's `cluster.yaml`.
 async fn config(options: &Options) -> Result<ClusterConfig, BenchError> {
-    // `live` leaves out the simulated venue.
+    // Live mode skips the simulated venue, which this benchmark does not need.
     let lab = Lab::prepare(&DemoOptions { live: true, ..options.lab_args.lab("leases") }).await?;
     let config = read_cluster(&lab.folder.join("cluster.yaml")).context("cluster.yaml");
     lab.stop().await;
@@ -105,7 +105,7 @@ impl Worker {
     }
 }
 
-/// Has as many digits as a real, randomly generated cluster id.
+/// A fixed cluster id with as many digits as a real, randomly generated one.
 const CLUSTER: ClusterId = ClusterId(0x724b_e603_e6f9_de1e_b2e0_cd7b_b2f5_7f72);
 const TOKEN: Token = Token { incarnation: 0, epoch: 1 };
 
@@ -119,7 +119,7 @@ impl LeaseFixture {
         let refused = |refusal| BenchError::failed("a machine with leases", refusal);
         let ana = Actor::Person(OperatorId("ana".into()));
         this.apply(ana, Command::Found(found))?.map_err(refused)?;
-        // Add the scopes to the configuration, or they would be retired.
+        // Add the scopes to the configuration, because the state machine retires scopes that are not configured.
         let cluster = this.machine.cluster().cloned();
         let mut cluster = cluster.ok_or_else(|| BenchError::failed("a machine", "it is empty"))?;
         cluster.config.scopes.extend((0..count).map(|n| (scope_of(n), policy.clone())));
@@ -143,7 +143,7 @@ impl LeaseFixture {
     /// Encodes, decodes, applies and hashes an entry, as a leader and its state machine do.
     fn apply(&mut self, actor: Actor, command: Command) -> Result<CommandResult, BenchError> {
         self.index += 1;
-        // 20 entries per millisecond, the rate of a busy leader.
+        // Advance the log's clock by one millisecond every 20 entries, which is the rate of a busy leader.
         let stamp = Stamp { log: LogTime(1_000 + self.index / 20), wall: WallTime(0) };
         let entry = Entry { stamp, actor, via: None, request: None, command };
         let sent = Payload::new(entry).context("an entry")?;

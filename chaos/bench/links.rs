@@ -1,4 +1,4 @@
-//! Measures how much later than configured the lab's simulated links deliver.
+//! Measures how far the actual delay of the lab's simulated network links exceeds the configured delay.
 
 use crate::{BenchError, BoxError, ResultExt};
 use cryptorun_lab::wan::{HOLD_BYTES, PathSettings, RouteSettings, Wan, WanSettings};
@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 const RTT: Duration = Duration::from_millis(10);
 const SAMPLES: usize = 201;
-/// Allowed excess of the 10th percentile over [`RTT`]. tokio's own timer would be 1 to 2 ms late in each direction.
+/// How far the 10th percentile of the measured round trips may exceed [`RTT`]. For comparison, tokio's own timer would
+/// be 1 to 2 ms late in each direction.
 const MAX_EXCESS_DELAY: Duration = Duration::from_millis(2);
 
 /// Returns whether the link's delay is as accurate as the lab's measurements assume.

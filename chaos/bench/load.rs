@@ -54,7 +54,7 @@ impl LoadRequest {
 /// A closed-loop client, with one request in flight at a time.
 pub struct Client {
     pub connection: ConnectionMode,
-    /// Sent once, in order, before the loop starts.
+    /// Requests that are sent once, in order, before the measured requests start.
     pub setup_requests: Vec<LoadRequest>,
     pub next_request: RequestFactory,
 }
@@ -95,7 +95,8 @@ async fn measure(
     duration: Duration,
     pids: &[i32],
 ) -> Result<LoadResult, BenchError> {
-    // Prepare concurrently: over WAN links, the first session would expire before the last one is opened.
+    // Prepare the clients concurrently. If they were prepared one by one over WAN links, the first session would expire
+    // before the last one is opened.
     let preparing: JoinSet<_> = clients.into_iter().map(ClientLoop::prepare).collect();
     let ready = preparing.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let start = SystemClock.boot() + WARMUP;

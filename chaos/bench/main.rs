@@ -24,7 +24,7 @@ use cryptorun_platform::tls::error_chain;
 use std::fmt::Display;
 use std::process::ExitCode;
 
-/// The same allocator as in production, because `leases` measures production code in this process.
+/// Uses the same allocator as production, because the `leases` benchmark measures production code in this process.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -82,9 +82,10 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Converts any error into a [`BenchError`].
 trait ResultExt<T> {
-    /// Names the operation or object that failed.
+    /// Converts the error into [`BenchError::Failed`]. `what` names the operation or object that failed.
     fn context(self, what: impl Display) -> Result<T, BenchError>;
-    /// Names the server or request whose response was wrong or missing.
+    /// Converts the error into [`BenchError::BadResponse`]. `what` names the server or request whose response was wrong
+    /// or missing.
     fn response_of(self, what: impl Display) -> Result<T, BenchError>;
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 #[derive(Clone, Default)]
 pub struct Rounds(pub Vec<LoadResult>);
 
-/// Medians over the rounds.
+/// The median of each metric over all benchmark rounds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct MedianMetrics {
     pub p50_us: f64,
@@ -18,7 +18,8 @@ pub struct MedianMetrics {
     pub cpu_us: f64,
 }
 
-/// cryptorun's results divided by the peer's, as medians of the per-round ratios.
+/// cryptorun's results divided by those of the system that it is compared with. Each value is the median of the
+/// per-round ratios.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Ratios {
     pub p50: f64,

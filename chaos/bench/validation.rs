@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Wait for the workers' startup work to finish before CPU time is measured.
+/// How long to wait for the workers to finish their startup work before CPU time is measured.
 const SETTLE_DELAY: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Args)]
@@ -37,7 +37,7 @@ pub struct Options {
     /// Switchovers in each run; the median is shown
     #[arg(long, default_value_t = 6)]
     rounds: usize,
-    /// Seconds over which CPU time is measured; 300 include one scheduled validation
+    /// Seconds over which CPU time is measured; 300 seconds include one scheduled validation
     #[arg(long, default_value_t = 300)]
     secs: u64,
     #[command(flatten)]
@@ -85,7 +85,7 @@ async fn measure(options: &Options, days: u64) -> Result<ValidationMetrics, Benc
     let measured = measured.await;
     lab.stop().await;
     if measured.is_ok() {
-        drop(std::fs::remove_dir_all(&lab.folder)); // The stores take gigabytes.
+        drop(std::fs::remove_dir_all(&lab.folder)); // Delete the lab's directory, because the candle stores take gigabytes.
     }
     measured
 }

@@ -41,7 +41,8 @@ pub struct Bounds {
     pub approvals: u8,
     /// Number of denials and cancellations.
     pub denials: u8,
-    /// Number of time jumps, each just over half an approval's lifetime, on LogTime, the wall clock or both.
+    /// Number of time jumps. Each jump advances the log's clock (LogTime), the wall clock or both by just over half an
+    /// approval's lifetime.
     pub waits: u8,
     /// Number of workers that may end their session.
     pub leaves: u8,
@@ -50,7 +51,8 @@ pub struct Bounds {
 /// Slightly more than half of an approval's lifetime.
 const WAIT_STEP: Millis = Millis::mins(16);
 
-/// Returns timing in which sessions outlast all waits, because this model does not check lease expiry.
+/// Returns timing settings under which no session expires during the time jumps, because this model does not check
+/// lease expiry.
 fn timing() -> Timing {
     Timing { ttl: Millis::mins(24 * 60), ..Timing::of(Profile::Wan) }
 }
@@ -65,8 +67,8 @@ fn limits() -> Limits {
     }
 }
 
-/// The certificate name and the user behind each identity. The last is a second certificate of the first user, which
-/// only a mutant's configuration includes.
+/// The certificate name and the user behind each identity. The last identity is a second certificate of the first user;
+/// it is configured only when a deliberate bug (a mutant) is injected.
 pub const IDENTITIES: [(&str, &str); 4] =
     [("ana", "ana"), ("ben", "ben"), ("eve", "eve"), ("ana-2", "ana")];
 
@@ -106,9 +108,9 @@ pub struct Request {
     pub to: usize,
     /// The users who approved, each with the scope's assignment version at the time of approval.
     pub approvers: BTreeSet<(&'static str, u64)>,
-    /// Number of waits since the request was opened, on LogTime and on the wall clock.
+    /// Number of time jumps since the request was opened: first on the log's clock (LogTime), then on the wall clock.
     pub age: (u8, u8),
-    /// Whether the promotion was denied or cancelled before it had a token.
+    /// Whether the promotion was denied or cancelled before a fencing token was reserved for it.
     pub denied: bool,
     pub granted: bool,
 }
@@ -190,7 +192,7 @@ impl ApprovalModel {
         state.violation = state.violation.or(wrong);
     }
 
-    /// Lets each worker follow its directive and report, then applies the controller's proposals.
+    /// Lets each worker act on its directive and report its state, then applies the controller's proposals.
     fn run_workers_and_controller(&self, state: &mut State) {
         for at in 0..state.workers.len() {
             self.apply_directives(state, at);
@@ -275,7 +277,7 @@ impl ApprovalModel {
         let listed = lease
             .is_some_and(|it| it.holder == *worker.leases.session() && it.withheld_from.is_none());
         if same && (!listed || token.is_some()) {
-            return; // Neither the report nor the lease has changed.
+            return; // Skip the renewal, because neither the worker's report nor its lease has changed.
         }
         let mut leases = HeldLeases::clone(&worker.leases);
         let session = leases.session().clone();

@@ -1,4 +1,5 @@
-//! The model checking runs: the bounds for each model, and for each mutant bounds wide enough to detect it.
+//! Defines the model checking runs: the exploration bounds for each model, and for each mutant (deliberate bug) bounds
+//! that are wide enough to detect it.
 
 use crate::approvals::{self, ApprovalModel};
 use crate::clock::Rate;
@@ -133,7 +134,8 @@ pub fn failover() -> sinks::Bounds {
     }
 }
 
-/// Returns bounds for a switchover in which the drained holder may time out and resume writing.
+/// Returns exploration bounds for a switchover in which the holder, having stopped writing for the handover, may time
+/// out and resume writing.
 pub fn switchover() -> sinks::Bounds {
     sinks::Bounds {
         writes: 1,
@@ -147,7 +149,8 @@ pub fn switchover() -> sinks::Bounds {
     }
 }
 
-/// Returns bounds that vary only clocks and leader changes, deep enough for a lease to expire.
+/// Returns exploration bounds that vary only clocks and leader changes, and that cover enough time for a lease to
+/// expire.
 pub fn lease_time(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         ticks,
@@ -162,7 +165,7 @@ pub fn lease_time(ticks: u8) -> lease::Bounds {
     }
 }
 
-/// Like [`lease_time`], but only with fast leader clocks, which expire a lease earliest.
+/// Like [`lease_expiry_bounds`], but only with fast leader clocks, which expire a lease earliest.
 pub fn lease_fast(ticks: u8) -> lease::Bounds {
     lease::Bounds { leader_rates: vec![Rate::Fast], ..lease_time(ticks) }
 }

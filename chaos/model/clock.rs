@@ -14,11 +14,12 @@ pub const TICK_MS: u64 = 4000;
 /// The speed of a clock relative to true time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rate {
-    /// Runs at 1 − ρ times true time.
+    /// Runs slower than true time by the maximum allowed drift rate.
     Slow,
-    /// Runs at 1 + ρ times true time.
+    /// Runs faster than true time by the maximum allowed drift rate.
     Fast,
-    /// Drifts twice as much as assumption A1 in `docs/safety.md` allows. Used only by a mutant.
+    /// Runs slow by twice the drift that assumption A1 in `docs/safety.md` allows. Used only to inject a deliberate
+    /// bug.
     TooSlow,
 }
 

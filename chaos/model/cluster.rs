@@ -33,10 +33,12 @@ use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-/// The current time of every canonical state machine. Large enough that no earlier time is shifted to zero.
+/// The current time of every canonical state machine. It is large, so that shifting a state's times to match it never
+/// clamps an earlier time to zero.
 pub const NOW: Stamp = Stamp { log: LogTime(1 << 40), wall: WallTime(1 << 41) };
 
-/// A canonical state machine and its controller's lazily computed proposals.
+/// A state machine in canonical form (times normalized, informational data dropped), with the commands that its
+/// controller would propose, computed on first use.
 #[derive(Debug)]
 pub struct CanonicalMachine {
     machine: Machine,
@@ -81,9 +83,10 @@ impl Cluster {
 #[derive(Clone, Debug)]
 pub struct Step {
     pub cluster: Cluster,
-    /// The entry's outcome. Of a refusal only the kind is kept, since the rest is human-readable text.
+    /// The entry's outcome. If the entry was rejected, only the kind of error is kept, since the rest is human-readable
+    /// text.
     pub answer: Arc<Result<Outcome, &'static str>>,
-    /// How far the entry advanced LogTime.
+    /// How many milliseconds the entry advanced the log's clock (LogTime).
     pub advanced_ms: u64,
 }
 

@@ -25,7 +25,7 @@ impl<T: Debug> Digested<T> {
         Self { value: Arc::new(value), digest }
     }
 
-    /// Applies `change` to a copy of the value, which replaces it. Returns the result of `change`.
+    /// Applies `change` to a copy of the value, and replaces the value with that copy. Returns the result of `change`.
     pub fn update<R>(&mut self, change: impl FnOnce(&mut T) -> R) -> R
     where
         T: Clone,

@@ -1,6 +1,6 @@
-//! Coverage facts: situations that a run must reach for its result to be meaningful.
+//! Coverage facts: situations that a model checking run must reach for its result to be meaningful.
 //!
-//! Facts are counted while states are generated. They are not part of the state and never affect it.
+//! The situations are counted while states are generated. The counts are not part of the state and never affect it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,7 +13,7 @@ macro_rules! facts {
         impl Fact {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// Returns the label that the `mutants` command prints when this fact was not reached.
+            /// Returns the label that the `mutants` command prints when this situation was not reached.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => concat!("never: ", $text),)* }
             }
@@ -42,7 +42,7 @@ facts! {
     DrainedHolderResumed = "a drained holder that went on",
 }
 
-/// Counts how often each fact was reached.
+/// Counts how often the exploration reached each required situation ([`Fact`]).
 #[derive(Debug, Default)]
 pub struct Facts([AtomicU64; Fact::ALL.len()]);
 

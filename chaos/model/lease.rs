@@ -62,13 +62,14 @@ pub struct State {
     pub cluster: Cluster,
     /// The leader's clock, or `None` while there is no leader.
     pub leader: Option<Leader>,
-    /// The LogTime offset that the first leader would have if it had kept its clock anchor. Used only by a mutant.
+    /// How far the first leader's clock would be ahead of the state machine's time if that leader had not reset its
+    /// clock on losing leadership. Used only to inject a deliberate bug.
     pub old_anchor: Option<i64>,
     pub pending: Vec<PendingEntry>,
     pub requests: BTreeSet<Request>,
     pub responses: Vec<Reply>,
     pub processes: [Process; 3],
-    /// Tokens granted so far, with the tick of the grant's stamp.
+    /// The tokens granted so far, each with the tick at which the leader timestamped the grant.
     pub grants: Vec<(Token, u8)>,
     /// How the previous lease ended.
     pub ended: Option<LeaseEnd>,
@@ -79,7 +80,7 @@ pub struct State {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
-    /// The leader's LogTime minus the state machine's, in milliseconds.
+    /// How far the leader's log clock (LogTime) is ahead of the state machine's time, in milliseconds.
     pub offset_ms: i64,
     pub rate: Rate,
     /// Ticks since the leader first read its clock, capped at 1.
@@ -87,7 +88,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Returns a leader that has just anchored its clock at the state machine's time.
+    /// Returns a new leader whose clock starts at the state machine's current time.
     fn new(rate: Rate) -> Self {
         Self { offset_ms: 0, rate, ticks_since_anchor: 0 }
     }
@@ -139,7 +140,7 @@ pub struct Process {
     /// Whether the process has asked to open its session and awaits the response.
     pub opening: bool,
     pub leases: Option<Digested<HeldLeases>>,
-    /// The held leases as they were before the outstanding renewal was sent. Used only by a mutant.
+    /// The held leases as they were before the outstanding renewal was sent. Used only to inject a deliberate bug.
     pub before_attempt: Option<Digested<HeldLeases>>,
     /// Sequence number of the renewal that awaits a response.
     pub outstanding: Option<u64>,
@@ -175,9 +176,10 @@ pub enum Action {
     Release(usize),
     /// A process drops its leases and ends its session.
     End(usize),
-    /// A request reaches the leader, which stamps it. With `again`, a duplicate stays in flight.
+    /// A request reaches the leader, which timestamps it and appends it to the log. If `again` is set, a duplicate of
+    /// the request stays in flight.
     Receive { request: Request, again: bool },
-    /// The leader proposes a tick.
+    /// The leader proposes a `Tick` entry, which advances the state machine's time.
     ProposeTick,
     /// The controller proposes a command.
     Propose(Digested<Command>),
@@ -187,7 +189,7 @@ pub enum Action {
     DeliverResponse { reply: Reply, to: usize },
     /// The leader fails. Only its first `keep` uncommitted entries survive.
     LoseLeader { keep: usize },
-    /// A node becomes leader. With `again`, it is the first leader being re-elected.
+    /// A node becomes leader. If `again` is set, the node is the first leader, which is re-elected.
     ElectLeader { rate: Rate, again: bool },
     /// The cluster is restored from the snapshot taken before the first grant.
     Restore,
@@ -236,7 +238,7 @@ impl LeaseModel {
             let to = (0..PROCESSES.len()).find(|at| self.session(*at) == renewed.session);
             let to = to.unwrap_or_default();
             let mut renewed = renewed.clone();
-            renewed.now = Default::default(); // Informational only; no worker reads it.
+            renewed.now = Default::default(); // Clear the response's timestamp, which no worker reads.
             let reply = Reply { to, renewed: Digested::new(renewed) };
             if !state.responses.contains(&reply) {
                 state.responses.push(reply);
@@ -245,7 +247,8 @@ impl LeaseModel {
         }
     }
 
-    /// Updates the ghost state that the properties read: when each token was granted, and how the previous lease ended.
+    /// Updates the ghost state (bookkeeping that only the checked properties read): when each token was granted, and
+    /// how the previous lease ended.
     fn update_ghost_state(&self, state: &mut State, before: &Cluster, command: &Command, tick: u8) {
         let lease = |cluster: &Cluster| {
             cluster.machine().scopes()[&self.scope].lease.as_ref().map(|lease| lease.token)
@@ -288,7 +291,7 @@ impl LeaseModel {
         }
     }
 
-    /// Returns the token at which the process's directive tells it to seal, if any.
+    /// Returns the token at which the process's directive tells it to seal its sink, if any.
     fn token_to_seal(&self, cluster: &Cluster, process: usize) -> Option<Token> {
         let directives = directive::for_session(cluster.machine(), &self.session(process));
         directives.into_iter().find_map(|directive| match directive.want {
@@ -388,7 +391,8 @@ impl LeaseModel {
         self.apply(state, entry.offset_ms, &actor, &command, entry.tick);
     }
 
-    /// Installs a new leader, which commits all surviving entries before it anchors its clock.
+    /// Installs a new leader, which commits all surviving entries and then starts its clock at the state machine's
+    /// time.
     fn elect_leader(&self, state: &mut State, rate: Rate, again: bool) {
         while !state.pending.is_empty() {
             self.commit(state);
@@ -407,7 +411,7 @@ impl LeaseModel {
         self.facts.reached(Fact::Restore);
         state.cluster = setup::restored(&self.snapshot);
         state.pending.clear();
-        state.grants.clear(); // Leases from before the restore are still checked against new grants.
+        state.grants.clear(); // The processes keep their old leases, so those are still checked against new grants.
         state.ended = None;
         state.quarantine_ms = match self.has_mutant(Mutant::RestoreGrantsAtOnce) {
             true => 0,

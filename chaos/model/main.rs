@@ -60,7 +60,8 @@ fn mutants(only: &str) -> bool {
     let mut passed = true;
     for mutant in Mutant::ALL.iter().copied().filter(|m| m.id().contains(only)) {
         let run = cases::mutant(mutant);
-        // A mutant that only blocks progress violates no property. It is detected by a fact that is never reached.
+        // A mutant that only blocks progress violates no property. Such a mutant is detected because the exploration
+        // never reaches a required situation.
         let missed =
             mutant.blocked_fact().filter(|fact| run.missed_facts().contains(fact) && run.complete);
         let missed = missed.map_or("NOT FOUND", |fact| fact.name());

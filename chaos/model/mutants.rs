@@ -1,8 +1,8 @@
-//! Mutants: known bugs that the models must detect, injected one at a time. They come from the counterexamples of the
-//! protocol's paper model.
+//! Mutants: known bugs that the models must detect, injected one at a time. They come from the counterexamples that
+//! were found when the protocol was analysed on paper.
 //!
 //! No mutant changes production code. A mutant alters the environment, the code around held leases or a sink, or the
-//! state machine's records after an entry is applied ([`Mutant::edit`]).
+//! state machine's records after an entry is applied ([`Mutant::corrupt_state`]).
 
 use crate::facts::Fact;
 use cryptorun_core::machine::Machine;
@@ -22,7 +22,8 @@ macro_rules! mutants {
         impl Mutant {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// Returns the mutant's command-line name. An `xN` prefix is the number of the counterexample.
+            /// Returns the mutant's command-line name. In a name with a prefix such as `x3`, the number identifies the
+            /// counterexample that the mutant reproduces.
             pub fn id(self) -> &'static str {
                 match self { $(Self::$name => $id,)* }
             }
@@ -74,7 +75,8 @@ impl Mutant {
         Self::ALL.iter().copied().find(|mutant| mutant.id() == name)
     }
 
-    /// Returns the fact that this mutant makes unreachable, if the mutant only blocks progress.
+    /// Returns the situation that this mutant makes unreachable, if the mutant only blocks progress and violates no
+    /// property.
     pub fn blocked_fact(self) -> Option<Fact> {
         (self == Self::EverySinkRequired).then_some(Fact::GrantWithUnsealedSink)
     }
@@ -180,7 +182,8 @@ fn change_promotions(machine: &mut Machine, change: impl Fn(&mut Promotion)) {
     }
 }
 
-/// Rebinds each open promotion to the current facts, so that its approvals never become void.
+/// Updates each open promotion to the scope's current assignment version, source region and plan, so that its approvals
+/// never become void when those change.
 fn rebind_open_promotions(machine: &mut Machine) {
     for mut promotion in machine.promotions().values().cloned().collect::<Vec<_>>() {
         if promotion.is_open() {

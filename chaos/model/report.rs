@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 /// Number of checker threads per run.
 const THREADS: usize = 2;
-/// Stops a search whose bounds are too wide. Long enough that a normal run on a busy host does not reach it.
+/// The time limit that stops a search whose bounds are too wide. It is long enough that a normal run on a busy host
+/// does not reach it.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A model that can be run from the command line.
@@ -23,9 +24,10 @@ where
 {
     /// Returns a human-readable description of the bounds.
     fn bounds(&self) -> String;
-    /// Returns the counts of the facts that the exploration reached, and the applier, which counts entries.
+    /// Returns the counts of the required situations that the exploration reached, and the [`Applier`], which counts
+    /// the applied log entries.
     fn counters(&self) -> (&Facts, &Applier);
-    /// Returns the facts that the exploration must reach.
+    /// Returns the situations that the exploration must reach for its result to be meaningful.
     fn required_facts(&self) -> Vec<Fact>;
     /// Returns a human-readable description of one step of a trace.
     fn describe(&self, before: &Self::State, action: &Self::Action, after: &Self::State) -> String;
@@ -56,7 +58,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Returns whether the search completed, found no violation, and reached every required fact.
+    /// Returns whether the search completed, found no violation, and reached every required situation.
     pub fn passed(&self) -> bool {
         self.complete && self.counterexamples.is_empty() && self.missed_facts().is_empty()
     }

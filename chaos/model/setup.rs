@@ -45,7 +45,7 @@ pub fn worker_report(report: ScopeReport) -> WorkerReport {
 pub fn one_region(timing: Timing) -> ClusterConfig {
     let limits = Limits {
         report_fresh: timing.expiry(),
-        regrant_window: Millis::ZERO, // No regrant rate limit; the model's bounds apply.
+        regrant_window: Millis::ZERO, // Disable the rate limit on granting a lease again, because the model's bounds already limit the number of grants.
         ..Limits::default()
     };
     config(timing, limits, 1, Mode::Approve)
@@ -94,7 +94,7 @@ pub fn init_cluster(config: ClusterConfig) -> Cluster {
 }
 
 /// Returns the cluster restored from `snapshot`, with a new cluster id and incarnation and without sessions. The model
-/// edits the records directly, and enforces the wait after a restore itself.
+/// edits the records directly, so the model itself must enforce the waiting period before the first grant.
 pub fn restored(snapshot: &Cluster) -> Cluster {
     let mut machine = Machine::default();
     for key in snapshot.machine().keys() {

@@ -34,9 +34,10 @@ use std::sync::Arc;
 /// Limits on the exploration. Within them, actions can occur in any order.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// Number of data records that primaries may write, excluding opening records.
+    /// Number of data records that primaries may write, not counting the record that opens each epoch.
     pub writes: u8,
-    /// Number of LogTime turns. A lease expires after two turns without renewal.
+    /// Number of turns, each of which advances the log's clock by about half the lease expiry time. A lease expires
+    /// after two turns without renewal.
     pub turns: u8,
     /// Number of times a worker may go silent: its renewals are lost, but its replication streams keep working.
     pub silences: u8,
@@ -50,7 +51,7 @@ pub struct Bounds {
     pub may_crash: Vec<usize>,
     /// Number of switchovers to the second region that a user may request.
     pub switchovers: u8,
-    /// Number of times a drained holder may time out and resume writing.
+    /// Number of times that a holder which has stopped writing for a switchover may time out and resume writing.
     pub resumes: u8,
     /// Number of renewal responses that may be delayed.
     pub delayed_responses: u8,
@@ -61,10 +62,11 @@ pub struct Bounds {
     pub immediate: bool,
 }
 
-/// Iteration limit of `settle`; more than the number of steps in a promotion.
+/// The maximum number of iterations of `run_until_stable`. It exceeds the number of steps in a promotion.
 const MAX_SETTLE_ROUNDS: usize = 40;
 
-/// Slightly more than half the lease expiry time, so that two turns without a renewal end a session.
+/// How far one turn advances the log's clock: slightly more than half the lease expiry time, so that two turns without
+/// a renewal end a session.
 const TURN_MS: u64 = 20_300;
 
 fn timing() -> Timing {
@@ -117,9 +119,11 @@ pub struct Site {
     pub delayed_response: Option<Digested<Renewed>>,
     /// The token under which the worker writes as primary.
     pub epoch: Option<Token>,
-    /// The promotion for which the worker has stopped writing, and the position of its barrier.
+    /// The promotion for which the worker has stopped writing, and the position of the barrier record that marks where
+    /// it stopped.
     pub drained: Option<(PromotionId, Position)>,
-    /// The promotion whose drain timed out on this worker. The worker does not drain for it again.
+    /// The promotion for which this worker stopped writing, timed out and resumed. The worker does not stop for that
+    /// promotion again.
     pub abandoned_drain: Option<PromotionId>,
     /// The index of the upstream site and the token under which this site replicates.
     pub follows: Option<(usize, Token)>,
@@ -145,7 +149,7 @@ pub struct Write {
 pub struct Record {
     pub token: Token,
     pub kind: RecordKind,
-    /// The token that the writer held when the record was admitted.
+    /// The token that the writer held when it started to write the record.
     pub admitted: Token,
 }
 
@@ -157,7 +161,7 @@ pub enum RecordKind {
     Reopen,
 }
 
-/// A sink's durable state, plus two ghost fields that only the invariant checks use.
+/// A sink's durable state, plus two bookkeeping fields that only the invariant checks use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Sink {
     pub chain: Vec<Record>,
@@ -165,9 +169,11 @@ pub struct Sink {
     pub highest: Token,
     /// The token and chain length reported by the last seal.
     pub sealed: Option<(Token, usize)>,
-    /// Ghost: the highest token below which the sink has ever promised to reject writes.
+    /// The highest token below which the sink has ever promised to reject writes. Only the invariant checks use this
+    /// field.
     pub highest_ever: Token,
-    /// Ghost: whether the sink accepted a write with a token below `highest_ever`.
+    /// Whether the sink accepted a write with a token below `highest_token_ever`. Only the invariant checks use this
+    /// field.
     pub fence_violated: bool,
 }
 
@@ -187,7 +193,7 @@ impl Sink {
     }
 }
 
-/// Returns the end position of a chain: its length and a hash of its records.
+/// Returns the end position of a sink's chain of records: the chain's length and a hash of its records.
 pub fn position(chain: &[Record]) -> Position {
     if chain.is_empty() {
         return Position::START;
@@ -238,7 +244,8 @@ impl SinkModel {
         step
     }
 
-    /// Updates the ghost state and coverage facts after an entry, including whether a grant lost sealed records.
+    /// Updates the coverage counters and the bookkeeping for the invariant checks after an entry is applied, including
+    /// whether a grant lost records of a sealed sink.
     fn update_ghost_state(
         &self,
         state: &mut State,
@@ -364,7 +371,8 @@ impl SinkModel {
         site.leases.as_ref()?.may_act(&self.scope, 0)
     }
 
-    /// Advances LogTime by one turn: workers that are not silent renew, nodes report, and the leader ticks.
+    /// Advances the log's clock by one turn (half the lease expiry time). Workers that are not silent renew, nodes send
+    /// their reports, and the leader proposes a `Tick`.
     fn turn(&self, state: &mut State) {
         let mut ms = TURN_MS;
         for at in 0..state.sites.len() {

@@ -127,7 +127,7 @@ impl Control for SimControl {
     }
 
     async fn directives(&self, _endpoint: usize, _session: &str) -> Option<Events> {
-        None // `session::push_directives` delivers the directives.
+        None // There is no event stream here, because `session::push_directives` delivers the directives.
     }
 }
 

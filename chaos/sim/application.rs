@@ -1,7 +1,8 @@
-//! A candidate for the application scope in each region, with a program that takes time to stop.
+//! Simulates an application in each region that competes for the application scope's lease, and runs a program while it
+//! holds the lease. The program takes time to stop.
 //!
-//! The candidates run the production lease code. Besides the network faults of their region, they are killed, frozen,
-//! cut off from the nodes and stopped cleanly.
+//! These candidates run the production lease code. Besides suffering the network faults of their region, they are
+//! killed, frozen, cut off from the nodes and stopped cleanly.
 
 use crate::api_client::SimControl;
 use crate::clock::SimClock;
@@ -27,7 +28,8 @@ pub(crate) fn scope() -> ScopeId {
     ScopeId::new(Tier::App, "global")
 }
 
-/// Keeps a region's candidate running until the run ends, and injects its faults.
+/// Keeps a region's candidate for the application lease running until the run ends, and injects faults into that
+/// process.
 pub(crate) async fn supervise(world: Arc<World>, region_id: u64) {
     let (address, clock) = (APPLICATION + region_id, Arc::new(SimClock::random(&world)));
     let is_region_up =
@@ -75,7 +77,8 @@ pub(crate) async fn supervise(world: Arc<World>, region_id: u64) {
     }
 }
 
-/// Starts a candidate process. Returns its tasks, and the token that makes it leave cleanly.
+/// Starts a process that competes for the application lease. Returns its tasks, and a cancellation token that makes it
+/// stop cleanly.
 fn start(
     world: &Arc<World>,
     address: u64,
@@ -115,7 +118,8 @@ async fn run(
     world.tally("application_left");
 }
 
-/// Runs the program under one tenure. As under `lease run`, it is killed at the deadline even if frozen.
+/// Runs the simulated program while the lease is held under one fencing token. As under `lease run`, the program is
+/// killed at the lease deadline even if it is frozen.
 async fn work(world: &World, session: &SimSession, tenure: &Tenure, leave: &CancellationToken) {
     let (worker, token) = (session.address, tenure.token());
     world.trace(format_args!("{worker} starts its program under {token}"));

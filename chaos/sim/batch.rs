@@ -66,14 +66,14 @@ pub fn run_seeds(
     batch
 }
 
-/// A summary of the outcomes of many directed runs.
+/// A summary of the outcomes of many scripted runs.
 pub trait RunSummary: Default + Send {
     /// Adds one run's outcome to the summary.
     fn record(&mut self, outcome: &Outcome);
 }
 
-/// Runs each seed with its theme, and calls `each` with every outcome. Returns the summary and the number of failed
-/// runs.
+/// Runs each seed with its theme (its choice of faults), and calls `each` with every outcome. Returns the summary and
+/// the number of failed runs.
 pub fn run_directed<T: RunSummary>(
     list: &[(u64, Theme)],
     jobs: usize,

@@ -33,26 +33,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The time from the leader's crash within which the promotion must end. In the slowest correct case an approval is
-/// lost with the leader, and cannot be repeated until the new leader has watched the region for a full detection
-/// period.
+/// lost with the leader, and cannot be repeated until the new leader has watched the region for the full failure
+/// detection time.
 const END_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time allowed from the request to the leader's crash. Covers detection, the minimum age for an emergency, and
-/// expiry of the old lease.
+/// The time allowed from the promotion request to the leader's crash. It covers failure detection, the wait before an
+/// emergency promotion is allowed, and expiry of the old lease.
 const CRASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The range of delays before a killed leader restarts.
 const LEADER_DOWNTIME_MS: (u64, u64) = (1000, 6000);
-/// The target's worker restarts either before it is declared lost, or long after.
+/// The range of downtimes after which the target region's worker is back before it is declared lost.
 const SHORT_DOWNTIME_MS: (u64, u64) = (500, 2500);
 const LONG_DOWNTIME_MS: (u64, u64) = (18_000, 24_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The label of the network cut that separates the target's worker from the other workers.
 const DATA_CUT_LABEL: &str = "data_cut";
 
-/// The result of one boundary run.
+/// The result of one run that kills the leader at a step boundary of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BoundaryResult {
     pub boundary: Boundary,
-    /// The number of leaders that the trap killed.
+    /// The number of leaders that the run killed.
     pub killed: u32,
     /// How the promotion ended, or `None` if it did not.
     pub ended: Option<PromotionEnd>,
@@ -75,7 +75,7 @@ pub struct PromotionEnd {
     pub elapsed: Duration,
 }
 
-/// The state of one boundary run.
+/// The state of one run that kills the leader at a step boundary of a promotion.
 struct Run<'a> {
     world: &'a Arc<World>,
     cluster: &'a mut Cluster,
@@ -126,7 +126,8 @@ impl Run<'_> {
             return;
         }
         if self.world.random_below(2) == 0 {
-            // Let the target fall behind the third region, so that it has records to fetch.
+            // Let the target region fall behind the third region, so that the target has records to fetch during the
+            // promotion.
             self.world.trace(format_args!("{} falls behind", self.to));
             self.world.cut_data_path(self.to, DATA_CUT_LABEL);
             tokio::time::sleep(self.world.random_ms(1500, 4000)).await;
@@ -139,7 +140,8 @@ impl Run<'_> {
         }
     }
 
-    /// Kills the leaders that the trap catches, restarts processes when due, and waits for the promotion to end.
+    /// Kills each leader that reaches the chosen log entry, restarts processes when they are due, and waits for the
+    /// promotion to end.
     async fn wait_for_end(&mut self) -> Option<PromotionEnd> {
         let begun = self.world.now();
         loop {
@@ -196,7 +198,8 @@ impl Run<'_> {
         Some(PromotionEnd { outcome: outcome.as_str(), reason, elapsed })
     }
 
-    /// Crashes a leader that the trap caught, usually losing its unsynced writes, and schedules its restart.
+    /// Crashes a leader that has reached the chosen log entry, usually losing its unsynced writes, and schedules its
+    /// restart.
     fn kill(&mut self, node: u64) {
         let world = self.world.clone();
         let keep = match world.random_below(4) {
@@ -277,8 +280,8 @@ fn is_under_test(promotion: &Promotion, kind: Kind, to: u64) -> bool {
     ran && promotion.kind == kind && promotion.to.as_str() == region(to)
 }
 
-/// Acts as the users: repeats the request until it is accepted, and approves it until it runs. If the target's worker
-/// is killed too, also approves the next waiting promotion.
+/// Acts as the users: repeats the promotion request until it is accepted, and approves the promotion until it runs. If
+/// the target region's worker is killed too, also approves the next waiting promotion.
 async fn request_and_approve(world: Arc<World>, boundary: Boundary, to: u64) {
     let (me, mut count) = (USER + to, 0);
     let Some(ana) = api_client::caller(me, "ana") else { return };

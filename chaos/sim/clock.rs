@@ -10,10 +10,11 @@ use cryptorun_platform::lock;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-/// The boot, raw and wall clocks of one host.
+/// The simulated clocks of one host: the boot clock (monotonic), the raw hardware clock and the wall clock.
 pub(crate) struct SimClock {
     start: tokio::time::Instant,
-    /// The raw clock drifts together with the boot clock, so the host cannot detect the drift.
+    /// Whether the raw hardware clock drifts together with the boot clock, in which case the host cannot detect the
+    /// drift.
     hides_drift: bool,
     params: Mutex<ClockParams>,
 }
@@ -30,14 +31,16 @@ struct ClockParams {
 /// The wall clock at the start of a run: ten seconds before midnight, so that tables span two days and one whole candle
 /// falls within the fault phase.
 pub(crate) const EPOCH_MS: i64 = 1_735_689_590_000;
-/// The largest rate error that every host may have: half of the rate error bound ρ. A process detects anything larger.
+/// The largest clock rate error that every host may have: half of the error that the protocol tolerates. A process
+/// detects any larger error.
 pub(crate) const MAX_DRIFT_PPM: u64 = 4000;
 
 impl SimClock {
     pub fn random(world: &World) -> Self {
         let offset_s = 1 + world.random_below(100_000);
         let rate = i64::try_from(world.random_below(2 * MAX_DRIFT_PPM)).unwrap_or(0) - 4000;
-        // Directed runs test clock diagnoses, so their healthy clocks are as accurate as with a time server.
+        // Scripted runs test the diagnosis of bad clocks, so their healthy clocks are as accurate as clocks
+        // synchronized with a time server.
         let max_offset_ms = if world.theme.is_directed() { 40 } else { 800 };
         let wall = i64::try_from(world.random_below(2 * max_offset_ms)).unwrap_or(0)
             - i64::try_from(max_offset_ms).unwrap_or(0);

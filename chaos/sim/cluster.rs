@@ -32,7 +32,8 @@ pub(crate) const NAME: &str = "sim";
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 pub(crate) const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
 pub(crate) const APPROVERS: [&str; 3] = ["ana", "ben", "eve"];
-/// The groups of the scopes that serve as registers for the linearizability checks. No worker holds these scopes.
+/// The group names of the scopes that serve as read/write registers for the linearizability checks. No worker holds
+/// these scopes.
 pub(crate) const REGISTERS: [&str; 3] = ["register-1", "register-2", "register-3"];
 
 /// Returns a timing profile with short leases, so that a short run covers many lease changes.
@@ -53,8 +54,8 @@ pub(crate) fn cold() -> ScopeId {
     ScopeId::new(Tier::Cold, "global")
 }
 
-/// Returns the scopes that workers keep. A directed run follows one promotion, so it has only the warm scope;
-/// workers exchange trades in every run.
+/// Returns the scopes whose data the workers store. A scripted run follows one promotion, so it has only the warm
+/// scope. Workers exchange trades in every run, whatever its scopes.
 pub(crate) fn scopes(theme: Theme, seed: u64) -> Vec<ScopeId> {
     match theme.is_directed() {
         true => vec![warm()],
@@ -80,7 +81,8 @@ fn config(world: &World) -> ClusterConfig {
     let mut people: BTreeMap<OperatorId, Person> =
         APPROVERS.iter().map(|id| (OperatorId::from(*id), line(Role::Approver))).collect();
     people.insert("root".into(), line(Role::Admin));
-    // Derived from the seed without a random draw, so that the seed's random sequence is unaffected.
+    // The policy is derived from the seed without drawing a random number, so that the seed's random sequence is
+    // unaffected.
     let partition_writes = partition_writes(world);
     let policy = |members: &[&str], mode, people| ScopePolicy {
         primary: members[0].into(),
@@ -98,7 +100,8 @@ fn config(world: &World) -> ClusterConfig {
         Theme::Story(story) => Some(story),
         _ => None,
     };
-    // Directed runs require approval: an automatic promotion would end the fault under diagnosis, or start too early.
+    // Scripted runs require approval, because an automatic promotion would end the fault that is being diagnosed, or
+    // would start too early.
     let needs_approval = world.theme.is_directed() || world.random_below(2) > 0;
     let mode = if needs_approval { Mode::Approve } else { Mode::Auto };
     let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
@@ -127,14 +130,17 @@ fn config(world: &World) -> ClusterConfig {
         _ if short_approval => Millis::secs(4),
         _ => Millis::mins(30),
     };
-    // These stories need a short detection time: a 43 s cut, for example, ends before the default minute has passed.
+    // These stories need a short failure detection time. A partition of 43 s, for example, ends before the default of
+    // one minute has passed.
     let may_wait =
         !matches!(story, Some(Story::CutForced | Story::SealedWhileBehind | Story::IdleHolder));
-    // In `CutForced`, a limit of three seconds may rule out a failover, so that an emergency is needed.
+    // In `PartitionWithPromotion`, the limit on the target's replication lag may be only three seconds. That can rule
+    // out a failover, so that an emergency promotion is needed.
     let small_gap = directed && story != Some(Story::CutForced);
     let detection = match quiet {
         true => Millis::secs(5),
-        // The default detection time exceeds some step deadlines, unlike the short times that other runs use.
+        // Sometimes use the default detection time, because it exceeds some step deadlines, unlike the short times of
+        // other runs.
         false if directed && world.random_below(3) == 0 && may_wait => Limits::default().detection,
         false => Millis::secs(5 + world.random_below(4)),
     };
@@ -259,7 +265,7 @@ impl Cluster {
         host.disk.crash(keep);
         crate::mutants::after_crash(&host.disk);
         host.history.crash(Keep::Everything);
-        // The state store is either lost, or left as it was last flushed.
+        // The crash either loses the state store, or leaves it as it was last flushed.
         host.store = if world.random_below(3) == 0 {
             world.tally("store_lost");
             MemoryStore::default()
@@ -405,7 +411,8 @@ impl Cluster {
                 }
                 self.start(end).await;
             }
-            // A holder that lost its disk is not granted its scope again: the controller asks approvers.
+            // A holder that lost its disk does not get its lease back automatically. The controller requests a
+            // promotion, which users must approve.
             if self.has_lost_a_disk() && self.awaits_approval() {
                 workload::resolve_open_requests(&world).await;
             }
@@ -532,7 +539,8 @@ pub(crate) async fn simulate(world: Arc<World>) {
     }
     if !world.has_violation() && !world.theme.is_directed() {
         data_complete::after_healing(&world).await;
-        // A hot scope may have begun to move home meanwhile.
+        // A hot scope may have begun to move back to its home region during the data check, so wait for convergence
+        // again.
         cluster.converge().await;
     }
     if !world.has_violation() {

@@ -52,7 +52,7 @@ fn fuzz_decoder(
     for entry in std::fs::read_dir(dir)? {
         samples.push(std::fs::read(entry?.path())?);
     }
-    samples.sort(); // The order of a directory listing is not deterministic.
+    samples.sort(); // Sort the samples, because the order of a directory listing is not deterministic.
     let random = SeededRandom::new(seed);
     let mut result = FuzzResult { name, inputs: samples.len(), runs: 0, failure: None };
     let first = samples.iter().cloned();

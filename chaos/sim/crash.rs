@@ -34,7 +34,8 @@ const MAX_PRINTED_FAILURES: usize = 20;
 pub struct Report {
     /// The number of cases, by component and kind (`crash` or `damage`).
     pub points: BTreeMap<(String, &'static str), u64>,
-    /// The number of damage cases that were rejected with an error naming the file or its directory.
+    /// The number of cases in which the component rejected a damaged file with an error that names the file or its
+    /// directory.
     pub refused: u64,
     pub failed: u64,
     /// The messages of the first failures.

@@ -85,7 +85,7 @@ impl Label {
         }
     }
 
-    /// Returns the default label of a seed.
+    /// Returns the fault class that a run with this seed injects by default.
     pub fn of(seed: u64) -> Self {
         Self::ALL[usize::try_from(seed % Self::ALL.len() as u64).unwrap_or(0)]
     }
@@ -114,7 +114,8 @@ impl FromStr for Label {
     }
 }
 
-/// The evaluation set, which was not used to tune the detector: one seed and label per line. `#` starts a comment.
+/// The runs on which the failure detector is evaluated, none of which was used to tune it. Each line has a seed and a
+/// fault label, and `#` starts a comment.
 pub const HELD_OUT: &str = include_str!("diagnosis/held_out.txt");
 
 /// Parses [`HELD_OUT`], skipping malformed lines. A test checks that no run is dropped.
@@ -126,14 +127,14 @@ pub fn held_out() -> Vec<(u64, Label)> {
     HELD_OUT.lines().filter_map(read).collect()
 }
 
-/// The diagnosis that one run produced, compared with its label.
+/// The diagnosis that one run produced, compared with the fault that the run injected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiagnosisResult {
     /// The injected fault.
     pub label: Label,
-    /// The most frequent class in the last samples, or `nothing`.
+    /// The diagnosis class that occurred most often in the last samples, or `nothing`.
     pub class: &'static str,
-    /// Whether both the class and its region, link or venue were correct.
+    /// Whether the diagnosis named both the correct fault class and the correct region, link or venue.
     pub is_correct: bool,
     /// The time from the fault's start to the first correct, confirmed diagnosis.
     pub time_to_detect: Option<Duration>,
@@ -237,7 +238,8 @@ fn check_no_false_promotion(world: &World, cluster: &Cluster, label: Label) {
     }
 }
 
-/// Checks that the reports which a node made without a quorum reach the other nodes' histories after it reconnects.
+/// Checks that the health reports which a node made while it had no quorum reach the other nodes' report histories
+/// after it reconnects.
 pub(crate) fn check_late_reports(world: &World, cluster: &Cluster) {
     let kept = cluster.nodes.iter().map(|(id, remains)| (*id, reports_of(&remains.history)));
     let kept: BTreeMap<u64, HistoryReports> = kept.collect();
@@ -255,12 +257,12 @@ pub(crate) fn check_late_reports(world: &World, cluster: &Cluster) {
     }
 }
 
-/// The reports in one node's history, identified by the reporter's wall time.
+/// The health reports in one node's history, each identified by the wall time of the node that made it.
 #[derive(Default)]
 struct HistoryReports {
-    /// The node's own reports that were not committed.
+    /// The node's own health reports that were not committed to the log.
     uncommitted: BTreeSet<WallTime>,
-    /// Other nodes' reports that were delivered late.
+    /// Other nodes' health reports that were delivered late.
     late: BTreeSet<WallTime>,
 }
 
@@ -283,7 +285,7 @@ fn reports_of(disk: &SimDisk) -> HistoryReports {
             },
         )
     });
-    drop(read); // Unreadable reports count as missing, which the caller reports.
+    drop(read); // Ignore a read error. Unreadable reports count as missing, and the caller records missing reports as a violation.
     found
 }
 

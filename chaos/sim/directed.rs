@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A name on the command line that matches no directed run.
+/// The error for a name on the command line that matches no scripted run.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no {kind} '{name}'{hint}")]
 pub struct UnknownName {
@@ -30,8 +30,8 @@ pub(crate) fn find_by_name<T: ToString>(
     found.ok_or_else(|| UnknownName { kind, name: name.to_owned(), hint: hint.to_owned() })
 }
 
-/// Waits until the warm scope has a holder and every region has reported, then for a few more seconds. Records a
-/// violation and returns `false` if that takes over a minute.
+/// Waits until the warm scope has a holder and every region has sent a health report, then waits a few more seconds.
+/// Records a violation and returns `false` if that takes over a minute.
 pub(crate) async fn wait_until_stable(world: &World, cluster: &Cluster) -> bool {
     for _ in 0..60 {
         tokio::time::sleep(POLL_INTERVAL).await;

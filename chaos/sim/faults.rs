@@ -1,7 +1,8 @@
-//! The fault mechanisms that random and directed runs share. None of them draws a random number, so each caller
-//! determines the order of a seed's draws.
+//! The fault mechanisms that random and scripted runs share. None of them draws a random number, so the caller alone
+//! determines the order in which a run draws its random numbers.
 //!
-//! A network cut has a label, under which it is counted and by which it is ended.
+//! Each network cut has a label. The label names the cut's coverage counter, and is passed to `reconnect` to end the
+//! cut.
 
 use crate::clock::SimClock;
 use crate::cluster::Cluster;

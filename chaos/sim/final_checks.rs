@@ -1,5 +1,5 @@
-//! Checks that run after convergence: all regions have the same chain, every visible write is on it or in a fork, and
-//! no trade is counted twice.
+//! Checks that run after the cluster has converged: all regions have the same chain of records, every write that became
+//! visible is on that chain or in a fork, and no trade is counted twice.
 
 use crate::node::NodeHandle;
 use crate::reader::Reader;
@@ -45,7 +45,7 @@ async fn check_one_chain(world: &World, sinks: &BTreeMap<u64, Sink>) {
     }
 }
 
-/// Returns the end of a token's committed range, which is the start of the next epoch.
+/// Returns the position at which the epoch of `token` ends, which is the start of the next epoch.
 fn committed_end(epochs: &[Epoch], token: Token) -> Option<Position> {
     let at = epochs.iter().position(|epoch| epoch.token == token)?;
     epochs.get(at + 1).map(|next| next.start)

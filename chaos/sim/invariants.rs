@@ -78,7 +78,7 @@ pub enum Event<'a> {
     },
     /// A client's register operation completed, or was abandoned with an unknown outcome.
     Operation { operation: &'a Operation },
-    /// A client's register write failed definitely, so its value must never appear.
+    /// A client's register write definitely failed, so its value must never appear in the register.
     Denied { value: &'a str },
     /// A worker sends or retries a renewal.
     RenewalSent {
@@ -119,11 +119,11 @@ pub(crate) trait Invariant: Send {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation>;
 }
 
-/// The facts about a run that an invariant receives with each event.
+/// The information about a run that an invariant receives with each event.
 pub(crate) struct Context<'a> {
-    /// The true time of the event.
+    /// The time of the event in true simulated time, which no clock fault affects.
     now: Duration,
-    /// The scope that the invariant watches. The warm scope if it watches the whole cluster.
+    /// The scope that the invariant watches. For an invariant that watches the whole cluster, this is the warm scope.
     scope: &'a ScopeId,
     /// Whether clock rates stay within the protocol's tolerance.
     drift_bounded: bool,
@@ -139,7 +139,7 @@ pub(crate) struct Invariants {
 }
 
 impl Invariants {
-    /// Creates the invariants that apply to a theme.
+    /// Creates the invariants that apply to a run with this theme (choice of faults).
     pub fn new(theme: Theme, scopes: &[ScopeId]) -> Self {
         let mut all = Self { all: Vec::new(), drift_bounded: theme != Theme::Wild };
         all.add::<one_leader::OneLeader>("one_leader", None);
@@ -173,7 +173,8 @@ impl Invariants {
                 all.add::<fence_holds::FenceHolds>("fence_holds", scope);
                 all.add::<grants_sealed::GrantsSealed>("grants_sealed", scope);
             }
-            // A hot scope moves away from a live holder whose feed is down.
+            // Hot scopes are exempt from this invariant, because a hot scope is moved away from a live holder whose
+            // venue feed is down.
             if all.drift_bounded && id.tier != Tier::Hot {
                 all.add::<no_false_failover::NoFalseFailover>("no_false_failover", scope);
             }

@@ -1,4 +1,5 @@
-//! Wraps the control plane's log to pass its responses to the invariants, and to inject the log mutants.
+//! Wraps the control plane's replicated log, to pass its responses to the invariants and to inject the deliberate bugs
+//! (mutants) that affect the log.
 
 use crate::invariants::Event;
 use crate::world::World;
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The log of one node for one process lifetime.
+/// The replicated log of one node, from one start of its process until that process ends.
 pub(crate) struct SimLog {
     inner: Arc<dyn ReplicatedLog>,
     world: Arc<World>,
@@ -67,7 +68,8 @@ impl ReplicatedLog for SimLog {
         let request =
             boundaries::propose(&self.world, &*self.inner, self.lifetime_id, proposal.clone());
         let done = match request.await {
-            // Mutant: report an unknown outcome as a definite failure, which only the log may do.
+            // This deliberate bug reports an unknown outcome as a definite failure. Only the log itself can know that a
+            // proposal has definitely failed.
             Err(ProposeError::OutcomeUnknown) if mutants::is_active("unknown_called_failed") => {
                 return Err(ProposeError::NoLeader);
             }

@@ -19,10 +19,12 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// With at least this many seeds, a fault or rare state that was never reached fails the run. The rarest state occurs
-/// about once in 130 seeds, so 200 seeds miss it in one run of five, and 1000 almost never do.
+/// If at least this many seeds are run, the batch fails unless it has reached every kind of fault and every rare state.
+/// The rarest state occurs about once in 130 seeds, so a batch of 200 seeds misses it one time in five, and a batch of
+/// 1000 almost never does.
 const MIN_SEEDS_FOR_COVERAGE: u64 = 1000;
-/// The limit for the median, over all mutants, of the median number of seeds needed to catch each one.
+/// The limit on the number of seeds that it typically takes to catch a mutant. The median is taken over the searches
+/// for each mutant, and then over all mutants.
 const MAX_MEDIAN_SEEDS: u64 = 100;
 /// The number of seeds to try from each starting seed before a mutant counts as missed.
 const MAX_SEEDS_PER_SEARCH: u64 = 250;
@@ -104,8 +106,8 @@ impl DirectedArgs {
         all.into_iter().filter(named).collect()
     }
 
-    /// Returns `each` runs of every theme, in round-robin order. Every run has its own seed, because a shared seed
-    /// would generate the same cluster for all.
+    /// Plans `each` runs of every theme (choice of faults), in round-robin order. Every run has its own seed, because a
+    /// shared seed would generate the same cluster for all runs.
     fn plan_runs(&self, wanted: impl IntoIterator<Item = Theme>, each: u64) -> Vec<(u64, Theme)> {
         let wanted: Vec<Theme> = wanted.into_iter().collect();
         let count = wanted.len() as u64 * each;
@@ -162,7 +164,7 @@ enum Verb {
     },
     /// Inject one fault of a known class per run, and check how it is diagnosed
     Detect {
-        /// Runs per fault class; by default, the held-out list is used
+        /// Runs per fault class; by default, the fixed list of evaluation runs is used
         #[arg(long)]
         seeds: Option<u64>,
         #[command(flatten)]
@@ -320,7 +322,7 @@ fn main() -> ExitCode {
         )),
         Verb::CorruptInput { runs, seed } => exit_code(run_fuzzer(runs, seed)),
         Verb::PowerCut { cuts, seed } => run_power_cuts(cuts, seed),
-        // The child is expected to end with an I/O error.
+        // The child process is expected to end with an I/O error when the power is cut.
         Verb::PowerChild { dir, direct } => exit_code(power::child(&dir, direct).is_ok()),
         Verb::Mutants { sample, only, seconds, starts, jobs } => {
             let select_mutants = select_mutants(sample, only.as_deref());
@@ -400,7 +402,8 @@ fn run_stories(each: u64, directed: &DirectedArgs) -> bool {
     bad == 0 && all_reached("occurred", &wanted, summary.missing(&wanted))
 }
 
-/// Prints the cases that were never reached. Returns whether at least one case was wanted and none is missing.
+/// Prints the cases that no run reached. Returns `true` if at least one case was selected and every selected case was
+/// reached.
 fn all_reached<T: ToString>(verb: &str, wanted: &[T], missing: impl Iterator<Item = T>) -> bool {
     let missing: Vec<String> = missing.map(|it| it.to_string()).collect();
     if !missing.is_empty() {

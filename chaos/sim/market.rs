@@ -13,7 +13,7 @@ pub(crate) const MINUTE_US: u64 = 60_000_000;
 pub(crate) const PRICE_SCALE: u8 = 1;
 pub(crate) const QTY_SCALE: u8 = 8;
 
-/// The symbols, each with the mean time between its trades. The last one is quiet.
+/// The symbols, each with the mean time between its trades in microseconds. The last symbol trades rarely.
 const SYMBOLS: [(&str, u64); 3] =
     [("BTC/USD", 1_000_000), ("ETH/USD", 3_000_000), ("XMR/USD", 27_000_000)];
 
@@ -24,17 +24,17 @@ pub(crate) struct VenueState {
     pub disconnected_regions: BTreeSet<u64>,
     /// While set, only this region's stream carries trades. The other streams silently omit them.
     pub streams_only_to: Option<u64>,
-    /// No stream carries trades, but the history still lists them.
+    /// Whether the venue's streams carry no trades, although its history still lists them.
     pub are_streams_silent: bool,
     pub is_history_down: bool,
-    /// Neither the venue nor another region supplies missing trades by id.
+    /// Whether requests for missing trades by id are blocked, both to the venue and to other regions.
     pub are_repairs_blocked: bool,
-    /// The id up to which the history has dropped each source's trades.
+    /// For each source, the trade id up to which the venue has dropped trades from its history.
     pub forgotten_to: BTreeMap<Source, u64>,
 }
 
 impl VenueState {
-    /// Returns the ids that the history lists at `now_us`.
+    /// Returns the ids of the trades that the venue's history lists at `now_us`.
     pub fn listed(&self, source: &Source, now_us: u64) -> IdSet {
         let forgotten_to = self.forgotten_to.get(source).copied().unwrap_or(0);
         IdSet::span(0, last_id(source, now_us)).without(&IdSet::span(0, forgotten_to))
@@ -52,12 +52,13 @@ pub(crate) fn busiest_source() -> Source {
     sources().swap_remove(0)
 }
 
-/// Returns true time as the venue's clock shows it.
+/// Returns the venue's wall clock in microseconds. That clock is always accurate.
 pub(crate) fn now_us(world: &World) -> u64 {
     epoch_us() + u64::try_from(world.now().as_micros()).unwrap_or(0)
 }
 
-/// Returns the trade with this id. Ids start at 1, and trade `n` falls into the `n`th period of its symbol.
+/// Returns the trade with this id. Ids start at 1, and trade `n` occurs in the `n`th interval of the symbol's mean time
+/// between trades.
 pub(crate) fn trade(source: &Source, id: u64) -> Trade {
     let period_us = period_us(source);
     let noise = (id ^ period_us).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;

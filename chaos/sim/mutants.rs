@@ -23,9 +23,9 @@ pub struct Mutant {
     pub bug: &'static str,
     /// Whether the bug is a source patch, as opposed to a trait wrapper.
     pub seeded: bool,
-    /// The story in which to search for the bug, if random runs rarely trigger it.
+    /// The scripted incident in which to search for the bug, if random runs rarely trigger it.
     pub story: Option<Story>,
-    /// The bug takes tens of seeds or more to find (see `docs/testing.md`), so `--sample` leaves it out.
+    /// Whether the bug takes tens of seeds or more to find (see `docs/testing.md`). `--sample` leaves such bugs out.
     pub slow: bool,
 }
 
@@ -46,7 +46,7 @@ const fn slow(name: &'static str, bug: &'static str) -> Mutant {
 }
 
 pub const ALL: &[Mutant] = &[
-    // Trait wrappers.
+    // Bugs that are injected by wrapping an I/O trait.
     wrapped("append_before_sync", "appended entries are acknowledged before their sync"),
     wrapped("vote_before_sync", "votes are granted before their sync"),
     wrapped("log_tail_lost", "a crash takes the end of the synced log with it"),
@@ -58,7 +58,7 @@ pub const ALL: &[Mutant] = &[
     wrapped("vacancy_not_reported", "the controller's requests and incidents never reach the log"),
     wrapped("warm_log_lies", "a worker's batch log is never synced"),
     wrapped("queue_before_sync", "a worker's queue acknowledges before its sync"),
-    // Leases.
+    // Bugs in lease handling.
     seeded("t_send_late", "a renewal's clock is read 900 ms after it was sent"),
     seeded("retry_restarts_clock", "a retried renewal counts from the retry"),
     seeded_in(
@@ -75,11 +75,11 @@ pub const ALL: &[Mutant] = &[
     seeded("withheld_listed", "a withheld lease is listed as extended all the same"),
     seeded("new_boot_frees_lease", "a new boot of a worker frees the older one's leases at once"),
     seeded("handover_keeps_token", "a holder goes on after it handed over"),
-    // Tokens and time.
+    // Bugs in fencing tokens and timekeeping.
     seeded("token_reused", "a regrant reserves the token of the last epoch again"),
     seeded("logtime_runs_ahead", "a leader's stamps run at twice the speed of its clock"),
     seeded("logtime_goes_back", "a new leader's stamps start from the cluster's beginning"),
-    // Fences, seals, chains.
+    // Bugs in how sinks enforce fencing, are sealed and chain their records.
     seeded("fence_check_removed", "a sink takes writes under any token"),
     seeded("seal_skipped", "a sink answers a seal without refusing anything"),
     seeded_in(
@@ -94,7 +94,7 @@ pub const ALL: &[Mutant] = &[
     slow("beyond_end_followed", "records behind a token's committed end are followed"),
     seeded("one_seal_is_enough", "a promotion is granted with one sealed sink of three"),
     slow("start_is_lowest", "the new epoch starts at the lowest sealed end"),
-    // Approvals and promotions.
+    // Bugs in approvals and promotions.
     seeded_in(
         Story::RuleChange,
         "approval_unbound",
@@ -141,7 +141,7 @@ pub const ALL: &[Mutant] = &[
     seeded("trade_written_twice", "a cold holder writes trades that the table already has"),
     seeded("file_judged_by_length", "a table file of the right length passes as intact"),
     seeded("table_file_not_synced", "a table file gets its name before it is synced"),
-    // Audit log, state machine, API.
+    // Bugs in the audit log, the state machine and the API.
     seeded("audit_entry_skipped", "approvals leave no audit entry"),
     seeded("audit_entry_edited", "an audit entry is changed after it was hashed"),
     seeded("apply_remembers", "applying depends on what this process applied before"),

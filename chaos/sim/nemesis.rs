@@ -43,14 +43,15 @@ enum Recovery {
     Reconnect(&'static str),
     /// Ends message loss, duplication and delay, but not link cuts.
     Network,
-    /// Repairs the disk at this address. For a full disk, also holds the change count from which its writes fail.
+    /// Repairs the disk at this address. For a full disk, the second field is the number of disk changes after which
+    /// writes began to fail.
     Disk(u64, Option<u64>),
     ReconnectVenue(u64),
     /// Makes the venue's history available again.
     History,
     /// Lets the venue's streams carry trades again.
     Streams,
-    /// Restarts a worker with all symbols.
+    /// Restarts this region's worker with no symbols omitted from its settings.
     Symbols(u64),
     WallClock(u64),
     ClockRate(u64),
@@ -341,7 +342,8 @@ impl Nemesis {
         self.schedule_in(2000, 18_000, Recovery::Reconnect("data_cut"));
     }
 
-    /// Makes the holder's region appear lost to all others, while its worker keeps renewing through the other nodes.
+    /// Makes the holder's region appear lost to the other regions, while its worker keeps renewing its lease through
+    /// the other regions' nodes.
     fn hide_holder(&mut self) {
         let world = self.world.clone();
         let region_id = self.holder().unwrap_or(1 + world.random_below(3));
@@ -380,7 +382,7 @@ impl Nemesis {
         let holder = self.holder().filter(|_| world.random_below(3) > 0);
         let region_id = holder.unwrap_or(1 + world.random_below(3));
         if world.random_below(2) == 0 {
-            // Let a possible successor fall behind the third region.
+            // Let a region that may become the next holder fall behind the third region in replication.
             self.cut_data(1 + (region_id + world.random_below(2)) % 3);
             tokio::time::sleep(world.random_ms(1500, 4000)).await;
         }
@@ -487,8 +489,8 @@ impl Nemesis {
                 world.state().slow_disks.insert(address, (more, until));
             }
             3..6 => {
-                // Any sync that starts in this short window hangs for seconds. For a holder, the window covers its next
-                // batch.
+                // Any sync that starts in this short window hangs for seconds. For a holder, the window is long enough
+                // to include the write of its next batch.
                 let holder = self.holder().filter(|_| world.random_below(2) == 0);
                 let address = holder.map_or(address, |region_id| WORKER + region_id);
                 let span = if holder.is_some() { (1500, 1700) } else { (5, 60) };
@@ -624,7 +626,8 @@ impl Nemesis {
         let Some(worker) = world.worker(region_id) else {
             return;
         };
-        // No process survives a restore of its disk, so no former holder continues a restored log.
+        // Do not write as a former holder on a restored disk. That cannot happen in reality, because no process
+        // survives a restore of its disk.
         let is_restored = cluster.workers.get(&region_id).is_some_and(|it| it.disks_lost > 0);
         let may_write = world.theme == Theme::Wild && !is_restored;
         spawn(&world.clone(), async move {

@@ -24,10 +24,11 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The number of messages that a stream buffers in each direction, on each side of the link.
 const STREAM_BOUND: usize = 64;
-/// The lowest stream kind of the hot tier. It compares event logs; the higher kinds carry the venues' trades.
+/// The lowest stream kind that belongs to the hot tier. Streams of this kind compare event logs, and streams of higher
+/// kinds carry the venues' trades.
 const FIRST_HOT_STREAM: u8 = 14;
 
-/// The outgoing peer transport of one process lifetime.
+/// The transport through which one simulated process calls its peers, until that process ends.
 pub(crate) struct SimPeers {
     pub address: u64,
     pub lifetime_id: u64,
@@ -125,7 +126,7 @@ impl World {
         delivery.delay
     }
 
-    /// Returns whether the link is intact. If not, counts a message that its fault dropped.
+    /// Returns whether the link is intact. If it is cut, counts a dropped message for the fault that cut it.
     fn arrives(&self, from: u64, to: u64) -> bool {
         let cut_by = self.state().network.cut_by(from, to);
         cut_by.inspect(|label| self.tally(label)).is_none()
@@ -148,7 +149,7 @@ impl SimPeers {
     }
 }
 
-/// Returns whether a call or stream between workers belongs to the hot tier or to the coverage repair.
+/// Returns whether a call or stream between workers belongs to the hot tier or to the repair of missing trades.
 fn carries_trades(kind: u8) -> bool {
     matches!(kind, protocol::COVERAGE | protocol::TRADES) || kind >= FIRST_HOT_STREAM
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 pub(crate) const WORKER: u64 = 100;
 /// The offset from a region's id to its users' address.
 pub(crate) const USER: u64 = 200;
-/// The offset from a region's id to the address of its candidate for the application scope.
+/// The offset from a region's id to the address of its application process, which competes for the application scope's
+/// lease.
 pub(crate) const APPLICATION: u64 = 300;
 
 /// Returns the id of the region that an address belongs to.
@@ -44,7 +45,7 @@ pub(crate) struct Network {
 
 /// The simulated delivery of one message.
 pub(crate) struct MessageDelivery {
-    /// `None` if the message is lost.
+    /// How long the message takes to arrive, or `None` if it is lost.
     pub delay: Option<Duration>,
     /// The kinds of faults that affected the message.
     pub effects: BTreeSet<&'static str>,

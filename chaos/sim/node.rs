@@ -59,8 +59,9 @@ pub(crate) struct NodeHandle {
 /// The state of a node that survives a restart.
 pub(crate) struct NodeHost {
     pub disk: SimDisk,
-    /// The disk for the history of reports and decisions, which no guarantee depends on. It is separate, because its
-    /// unsynced writes would otherwise trigger every timed crash.
+    /// The disk for the history of health reports and decisions, on which no guarantee depends. It is a separate disk
+    /// because crashes are timed to hit unsynced writes, and the history's unsynced writes would otherwise trigger
+    /// every such crash.
     pub history: SimDisk,
     pub store: MemoryStore,
     pub clock: Arc<SimClock>,
@@ -81,7 +82,7 @@ pub(crate) fn settings(id: u64) -> RaftSettings {
     RaftSettings::new(id, NAME, PathBuf::from("n"), timing(), known)
 }
 
-/// Returns the number of batches that a node would remember of a peer's log after a power cut.
+/// Returns how many batches of a peer's log this node would still know of after a power cut.
 pub(crate) fn remembered_peer_batches(id: u64, host: &NodeHost, peer: u64) -> u64 {
     let settings = settings(id);
     let driver = WriterMode::Task {
@@ -157,7 +158,8 @@ pub(crate) async fn start(
     spawner.spawn("access denials", Box::pin(access_denials::run(api.clone())));
     spawner.spawn("notifier", Box::pin(notifier::run(api.clone())));
     if world.theme == Theme::Story(Story::Drained) {
-        // Upkeep would do nothing in other runs: it leaves a leader in place for ten minutes.
+        // The leader's maintenance loop runs only in this story. In other runs it would do nothing, because it leaves a
+        // leader in place for ten minutes.
         spawner.spawn("upkeep", Box::pin(upkeep::run(api.clone())));
     }
     spawner.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone())));

@@ -13,12 +13,13 @@ use cryptorun_core::wire::NoticeSent;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The driver that is notified immediately.
+/// The name of the notification driver that is used first, without delay.
 pub(crate) const PAGER: &str = "pager";
-/// The driver that is notified if a request stays unanswered.
+/// The name of the notification driver that is used if a request stays unanswered.
 pub(crate) const PHONE: &str = "phone";
 
-/// The `on_silence` policy does not apply if more rows than this could be lost.
+/// The `on_silence` policy, which accepts fewer approvals when approvers do not respond, does not apply if more rows
+/// than this could be lost.
 pub(crate) const MAX_LOSS_ROWS: u64 = 1;
 
 /// A notification that was delivered.

@@ -1,7 +1,7 @@
-//! Reads one worker's data as its users do, and compares every row with the venue's own list.
+//! Reads one worker's data as its users do, and compares every row with the venue's own list of trades.
 //!
-//! The event log is read record by record, candles through the read path of the API, and tables from the disk
-//! by their Delta log, as an external tool would. The coverage record is never consulted here.
+//! The event log is read record by record, candles through the read path of the API, and tables from the disk by their
+//! Delta log, as an external tool would. The worker's own record of which trades it has is never consulted here.
 
 pub(crate) mod served;
 
@@ -25,9 +25,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Tables count in units of 10^-18.
+/// The number of decimal places of the values in tables, which are integers in units of 10^-18.
 const TABLE_SCALE: u32 = 18;
-/// Faults put a node's clock, and with it the cluster's time, a few hours ahead at most; a worker's jumps by days.
+/// How far in the future a table version may be dated. Faults put a node's clock, and with it the cluster's time, at
+/// most a few hours ahead, whereas a worker's clock can jump by days.
 const VERSION_AHEAD_MAX_MS: u64 = 12 * 60 * 60 * 1000;
 
 pub(crate) type SourceIds = BTreeMap<Source, IdSet>;
@@ -36,11 +37,11 @@ pub(crate) type SourceIds = BTreeMap<Source, IdSet>;
 #[derive(Default)]
 pub(crate) struct Tables {
     pub trades: SourceIds,
-    /// The highest revision and its count of trades, by source and minute.
+    /// The highest revision of each candle and that revision's number of trades, by source and minute.
     pub candles: BTreeMap<(Source, u64), (u32, u64)>,
     /// Files that the bit-flip fault damaged and that are not repaired yet. Their rows are left out.
     pub damaged: Vec<PathBuf>,
-    /// A table was not read, because its older versions are still being copied.
+    /// Whether a table was skipped because its older versions are still being copied.
     pub has_gap: bool,
 }
 
@@ -65,7 +66,7 @@ impl Reader {
         Self { world, worker, log_position, logged, files }
     }
 
-    /// Returns the ids in the event log.
+    /// Returns the ids of the trades in the event log.
     pub fn event_log(&mut self) -> Result<SourceIds, Violation> {
         loop {
             let read = self.worker.shared.log.read(self.log_position);
@@ -86,7 +87,7 @@ impl Reader {
         }
     }
 
-    /// Returns the ids in candles, including candles that are withheld from readers.
+    /// Returns the ids of the trades that are counted in candles, including candles that are withheld from readers.
     pub async fn candles(&self) -> Result<SourceIds, Violation> {
         let (mut counted, candles) = (SourceIds::new(), &self.worker.candles);
         for source in market::sources() {
@@ -113,8 +114,8 @@ impl Reader {
         Ok(counted)
     }
 
-    /// Returns the trades in the intact files of the cold scope's chain, if it has records that no second region
-    /// holds. Such versions are stored, but are not published before they are replicated.
+    /// Returns the trades in the cold scope's intact files, provided that the scope has records that no second region
+    /// holds yet. The table versions in such records are stored, but are not published until they are replicated.
     pub async fn unreplicated_trades(&self) -> Result<SourceIds, Violation> {
         let mut found = Tables::default();
         let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) =
@@ -167,8 +168,9 @@ impl Reader {
     }
 }
 
-/// Returns the files of a table's newest version, with their paths on the worker's disk. `None` while the log
-/// continues at a checkpoint after a gap, which is how a region that is far behind shows new versions first.
+/// Returns the files of a table's newest version, with their paths on the worker's disk. Returns `None` while the Delta
+/// log has a gap and continues at a checkpoint. That happens in a region that is far behind, because it publishes the
+/// new versions first.
 pub(crate) fn live_files(
     world: &World,
     worker: &WorkerHandle,
@@ -201,7 +203,7 @@ pub(crate) fn live_files(
     Ok(Some(files))
 }
 
-/// Returns the ids of the minute that starts at `open_us`.
+/// Returns the ids of the trades in the minute that starts at `open_us`.
 pub(crate) fn minute(source: &Source, open_us: u64) -> IdSet {
     market::ids_within(source, open_us..open_us + MINUTE_US)
 }

@@ -11,7 +11,7 @@ use cryptorun_core::model::scope::ScopeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The session of one process lifetime.
+/// The session of a simulated worker or application, from one start of its process until that process ends.
 #[derive(Clone)]
 pub(crate) struct SimSession {
     pub address: u64,

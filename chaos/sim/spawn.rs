@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// The number of polls at one simulated instant after which a task is considered to be spinning.
 const POLLS_MAX: u32 = 1_000_000;
 
-/// The tasks of one process lifetime.
+/// The tasks of a simulated process, from its start until it ends.
 #[derive(Default)]
 pub(crate) struct TaskGroup {
     frozen: AtomicBool,

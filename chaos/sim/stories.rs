@@ -58,7 +58,8 @@ pub enum Story {
     Flapping,
     /// The holder's region is lost permanently, and only one of two approvers responds.
     AbsentApprover,
-    /// As `AbsentApprover`, but the policy accepts a single approval after ten minutes.
+    /// The holder's region is lost permanently and only one of two approvers responds, but the policy accepts a single
+    /// approval after ten minutes.
     OnSilence,
     /// A sink is sealed while it is still receiving records.
     SealedWhileBehind,
@@ -134,8 +135,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time after a fault within which the scope must be held again, obsolete requests must end, and sinks must catch
 /// up.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The time within which the controller must request a promotion. Covers the default detection time, the minimum age
-/// for an emergency, and reaction time.
+/// The time within which the controller must request a promotion. It covers the default failure detection time, the
+/// wait before an emergency promotion is allowed, and the controller's reaction time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The state of one story run.
@@ -279,8 +280,8 @@ impl Run<'_> {
         }
     }
 
-    /// Waits until the scope is held, no promotion is running, and no request of the controller is open. A user's
-    /// request may still be waiting: it becomes void only when it is answered.
+    /// Waits until the scope is held, no promotion is running, and no promotion request by the controller is open. A
+    /// user's request may still be waiting, because it becomes void only when a user responds to it.
     async fn wait_until_held(&self) -> bool {
         let over = |p: &Promotion| {
             !p.is_open() || p.state == State::Waiting && p.requester != Actor::Controller
@@ -325,7 +326,7 @@ impl Run<'_> {
         workload::approve_as(self.world, USER + region_id, promotion.id, user, "story").await;
     }
 
-    /// Approves a promotion as ana and as ben, unless they have already done so.
+    /// Approves a promotion as each of the test users ana and ben, unless that user has already approved it.
     async fn approve_as_both(&self, region_id: u64, promotion: &Promotion) {
         for user in ["ana", "ben"] {
             if !promotion.approvals.contains_key(&OperatorId::from(user)) {
@@ -343,8 +344,8 @@ impl Run<'_> {
         workload::request_promotion(UserCall::new(self.world, me, &caller, key), request).await;
     }
 
-    /// Requests a rule change as `user`, and approves it as ben. Records a violation and returns `None` if either call
-    /// fails.
+    /// Requests a rule change as `user`, and approves it as the test user ben. Records a violation and returns `None`
+    /// if either call fails.
     async fn change_rule<A, F>(&self, region_id: u64, user: &str, call: A) -> Option<RuleId>
     where
         A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,

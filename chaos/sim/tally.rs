@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The kinds of faults, each with the effect that makes it count.
+/// The kinds of faults, each with the effect that it must have to be counted as covered.
 pub const FAULTS: &[(&str, &str)] = &[
     ("crash_unsynced_lost", "a node died and lost changes that were not synced"),
     ("crash_torn", "a node died and its last write is on the medium in part"),

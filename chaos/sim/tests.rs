@@ -29,26 +29,34 @@ fn invariants_hold_in_the_first_seeds() {
 /// Runs seeds that once exposed a bug. Each comment describes that bug.
 #[test]
 fn invariants_hold_in_regression_seeds() {
-    // After a fork failed to be stored, the sink stayed degraded even when a retry succeeded.
+    // Guards against this bug: after a fork failed to be stored, the sink stayed degraded even when a retry succeeded.
     assert_seeds_pass(200_062..200_063, Options::default());
-    // A leader that restarted quickly also stood for election. Two nodes won, and a lease expired meanwhile.
+    // Guards against this bug: a leader that restarted quickly also stood for election. Two nodes won, and a lease
+    // expired meanwhile.
     assert_seeds_pass(200_363..200_364, Options::default());
-    // The failover of a holder with a full disk was flagged as a false failover.
+    // Guards against this bug: the failover of a holder with a full disk was flagged as a false failover.
     assert_seeds_pass(1770..1771, Options::default());
-    // The same false alarm, when a graceful stop kept the disk full for longer than planned.
+    // Guards against this bug: the failover of a holder with a full disk was flagged as a false failover when a
+    // graceful stop kept the disk full for longer than planned.
     assert_seeds_pass(2372..2373, Options::default());
-    // A table file whose directory sync had failed was treated as durable, and lost in a crash.
+    // Guards against this bug: a table file whose directory sync had failed was treated as durable, and was lost in a
+    // crash.
     assert_seeds_pass(2428..2429, Options::default());
-    // The time of a scope's first record counted as proof for the older trades that followed it.
+    // Guards against this bug: trades that arrived after a scope's first record, but were older than it, were
+    // considered complete merely because of that record's time.
     assert_seeds_pass(298..299, Options::default());
-    // Below cluster version 5, a watermark made factors complete; after the upgrade it became a proof.
+    // Guards against this bug: below cluster version 5, a feed's watermark was enough to mark factors as complete, and
+    // after the upgrade that watermark was taken as proof that no trade was missing.
     assert_seeds_pass(517..518, Options::default());
     assert_seeds_pass(581..582, Options::default());
-    // A feed was reported as silent at its start, and the time without a further report counted as silence.
+    // Guards against this bug: a feed was reported as silent when it started, and the time until its next status report
+    // was counted as silence too.
     assert_seeds_pass(871..872, Options::default());
-    // A wiped region knew only later trades as live, and treated a watermark as the proof of older candles.
+    // Guards against this bug: a region with a wiped disk had received only later trades live, but took a feed's
+    // watermark as proof that older candles were complete.
     assert_seeds_pass(3061..3062, Options::default());
-    // A heartbeat was moved to an entry that a restored follower no longer had.
+    // Guards against this bug: a heartbeat was changed to refer to a log entry that a follower no longer had after its
+    // disk was restored.
     assert_seeds_pass(49..50, Options::default());
 }
 

@@ -1,7 +1,8 @@
-//! One region's connection to the simulated venue: a stream and a history over [`crate::market`].
+//! One region's connection to the simulated venue, which offers a live stream and a history of the trades in
+//! [`crate::market`].
 //!
-//! Sequencing, gap repair, confirmation and watermarks are the product's own [`Stream`]. This file replaces only
-//! the sockets and frames.
+//! Sequencing, gap repair, confirmation and watermarks are handled by the product's own [`Stream`]. This file replaces
+//! only the sockets and frames.
 
 use crate::market::{self, PRICE_SCALE, QTY_SCALE};
 use crate::world::World;
@@ -103,7 +104,8 @@ impl TradeHistory for SimVenue {
         sleep(HISTORY_DELAY).await;
         let listed = self.listed_for_repair(source)?;
         let mut trades = market::trades(source, &listed.within(&IdSet::span(ids.first, ids.last)));
-        // A venue that lists by time is searched from the start of this range.
+        // Imitate a venue that lists its history by time: it returns no trade from before the start of the requested
+        // time range.
         trades.retain(|trade| trade.at_us >= *times_us.start());
         let covered = IdSet::span(ids.first, ids.last.min(listed.last().unwrap_or(0)));
         Ok(ListedTrades { trades, covered, skipped: IdSet::new() })
@@ -136,7 +138,8 @@ struct Connection {
     venue: SimVenue,
     adapter: Box<dyn VenueAdapter>,
     streams: BTreeMap<Symbol, Stream>,
-    /// The time of the last burst; `None` while disconnected. A new connection does not replay older trades.
+    /// The time of the last burst of trades, or `None` while disconnected. A new connection does not replay older
+    /// trades.
     streamed_to_us: Option<u64>,
     last_data: Option<BootTime>,
     report: watch::Sender<Arc<FeedReport>>,
@@ -202,7 +205,7 @@ impl Connection {
             if let Some((priority, _)) = stream.confirmation_due(now, now_us) {
                 stream.confirm(priority, self.adapter.as_ref(), &mut requests);
             }
-            // A page that fills part of a gap leads to the next request.
+            // Loop, because a page of history that fills only part of a gap causes a request for the next page.
             while !requests.is_empty() {
                 let fetch = match requests.remove(0) {
                     IntakeAction::Fetch(fetch) => fetch,

@@ -42,7 +42,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Intervals are short, so that a run of a minute has many batches, versions, scans and comparisons.
+/// The worker's settings. The intervals are short, so that a one-minute run has many batches, table versions, scans and
+/// comparisons between regions.
 const SETTINGS: &str = "
 data: unused
 tls: {cert: unused, key: unused, ca: unused}
@@ -52,7 +53,7 @@ scrub_every: 20s
 cold: {commit_every: 4s, look_every: 10s}
 hot: {compare_every: 45s}
 ";
-/// Small, so that logs roll over within a run.
+/// The size of a log segment. It is small, so that logs start new segments within a run.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// A running worker. `sink`, `candles` and `status` are those of the warm scope.

@@ -26,10 +26,12 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The duration of the pause whose reason stores a register's value. It outlasts the run.
+/// A register write is a request to pause a scope, with the value as the pause's reason. This is the duration of that
+/// pause, which outlasts the run.
 const REGISTER_PAUSE_MS: u64 = 3_600_000;
 
-/// Spawns the register clients and, unless the theme requires leases to stay in place, the operators.
+/// Spawns the clients that read and write the registers. Also spawns the simulated operators, unless this kind of run
+/// requires that no lease moves.
 pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     let mut tasks = Vec::new();
     for n in 1..=3 {
@@ -317,7 +319,8 @@ pub(crate) async fn approve(world: &Arc<World>, address: u64, id: PromotionId, k
     approve_as(world, address, id, user, key_prefix).await;
 }
 
-/// Approves a promotion as `user`. Repeating `key_prefix` repeats the idempotency key, and returns the first response.
+/// Approves a promotion as `user`. A second call with the same `key_prefix` uses the same idempotency key, and so gets
+/// the first call's response.
 pub(crate) async fn approve_as(
     world: &Arc<World>,
     address: u64,
@@ -365,7 +368,8 @@ pub(crate) async fn promotions(
     Some(all.into_iter().map(|status| status.promotion).collect())
 }
 
-/// Approves or denies the open promotions and ends any pause after healing, so that the cluster can converge by itself.
+/// After all faults have ended, approves or denies the open promotions and ends any pause, so that the cluster can
+/// converge by itself.
 pub(crate) async fn resolve_open_requests(world: &Arc<World>) {
     let address = USER + 1;
     let Some(ana) = api_client::caller(address, "ana") else { return };
@@ -384,7 +388,7 @@ pub(crate) async fn resolve_open_requests(world: &Arc<World>) {
                 quiet = 0;
                 approve(world, address, id, "a").await;
             }
-            // Approvals have not finished the promotion, so its cause is presumably gone.
+            // Approving has not finished the promotion, so its cause is presumably gone. Deny it.
             Some(id) => {
                 quiet = 0;
                 let ana = ana.clone();

@@ -35,7 +35,7 @@ pub struct Options {
     pub keep_trace: bool,
     /// The deliberate bug to enable.
     pub mutant: Option<&'static Mutant>,
-    /// Overrides the theme, which the seed determines by default.
+    /// Overrides the run's choice of faults, which the seed determines by default.
     pub theme: Option<Theme>,
 }
 
@@ -56,11 +56,11 @@ pub struct Outcome {
     pub violations: Vec<String>,
     /// The run's coverage counters.
     pub tally: Tally,
-    /// Set by runs with [`Theme::Label`].
+    /// The diagnosis that the cluster made. Set only by runs with [`Theme::Label`].
     pub diagnosis: Option<DiagnosisResult>,
-    /// Set by runs with [`Theme::Boundary`].
+    /// How the promotion ended after its leader was killed. Set only by runs with [`Theme::Boundary`].
     pub boundary: Option<BoundaryResult>,
-    /// Set by runs with [`Theme::Story`].
+    /// The result of the scripted incident. Set only by runs with [`Theme::Story`].
     pub story: Option<StoryResult>,
     /// The trace's text, if [`Options::keep_trace`] is set.
     pub trace: String,
@@ -121,9 +121,9 @@ pub(crate) struct World {
     start: tokio::time::Instant,
     pub options: Options,
     pub theme: Theme,
-    /// The scopes that every worker keeps.
+    /// The scopes whose data every worker stores.
     pub scopes: Vec<ScopeId>,
-    /// The trap that kills the leader in a boundary run.
+    /// Kills the leader at a chosen log entry of a promotion. Set only in runs with [`Theme::Boundary`].
     pub trap: Option<Arc<Trap>>,
 }
 
@@ -180,13 +180,14 @@ fn record_panics(quiet: bool) {
     PANICS.with_borrow_mut(Vec::clear);
 }
 
-/// Returns whether a panic is openraft's assertion that a node is not called during shutdown. Callers of a crashed node
-/// trigger it here, and in production only an exiting process does.
+/// Returns whether a panic is openraft's assertion that a node is not called during shutdown. In the simulation,
+/// callers of a crashed node trigger that assertion. In production, only a process that is exiting triggers it.
 fn is_shutdown_panic(panic: &str) -> bool {
     panic.contains("raft/raft_inner.rs")
 }
 
-/// More events than any correct run produces. Reaching this limit means that a task spins without time advancing.
+/// The limit on a run's trace events, which no correct run reaches. Reaching it means that a task spins without time
+/// advancing.
 const EVENTS_MAX: u64 = 400_000;
 
 /// Runs one seed from cluster initialization to convergence.
@@ -265,7 +266,8 @@ impl World {
         self.state().workers.get(&(WORKER + region_id)).cloned()
     }
 
-    /// Returns the platform of a process that is starting, with a random generator seeded from the world's.
+    /// Returns the clock, disk, task spawner and random generator for a process that is starting. The generator is
+    /// seeded from the world's generator.
     pub fn platform(
         &self,
         clock: &Arc<SimClock>,
@@ -346,7 +348,7 @@ impl World {
         self.state().stopping
     }
 
-    /// Allocates the id of a new process lifetime.
+    /// Allocates a lifetime id, which distinguishes one start of a process from its other starts.
     pub fn next_lifetime_id(&self) -> u64 {
         let mut state = self.state();
         state.last_lifetime_id += 1;

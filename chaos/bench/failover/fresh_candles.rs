@@ -18,10 +18,10 @@ use std::time::Duration;
 
 const LOST_REGION: &str = REGIONS[0];
 const MINUTE_MS: u64 = 60_000;
-/// Trades this long before the grant have reached every region.
+/// A trade that happened at least this long before the lease grant is assumed to have reached every region.
 const MAX_DELIVERY_DELAY_MS: u64 = 2_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Must exceed the default detection time of one minute.
+/// How long to wait for the failover. It must exceed the default failure detection time of one minute.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Kills the holder's region, with production timers and mode `auto`, and returns the time from the grant to fresh

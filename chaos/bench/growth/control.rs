@@ -29,7 +29,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The quantity that a row measures.
+/// The quantity that a row of the results table measures.
 #[derive(Clone, Copy)]
 enum Metric {
     WritePause,
@@ -53,12 +53,14 @@ const ROWS: [RowSpec<Metric>; 7] = [
 
 /// Number of commands in flight while history is generated.
 const CONCURRENCY: usize = 32;
-/// Number of runs per measurement of an operation that takes about a millisecond, and varies by as much.
+/// How often a short operation is repeated for one measurement. Such an operation takes about a millisecond, and its
+/// duration varies by about as much.
 const SHORT_RUNS: usize = 25;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Wait after generating history, because snapshots and history files are still being written after the last response.
+/// How long to wait after generating history, because snapshots and history files are still being written after the
+/// last response.
 const SETTLE_DELAY: Duration = Duration::from_secs(10);
-/// Wait after a restart until the node has freed the memory that it needed only for startup.
+/// How long to wait after a restart, so that the node has freed the memory that it needed only for startup.
 const STARTUP_DELAY: Duration = Duration::from_secs(3);
 
 /// Measures each selected row at both [`SIZES`].
@@ -103,7 +105,7 @@ fn other_region(scope: &ScopeStatus) -> &'static str {
     if at_home { REGIONS[1] } else { REGIONS[0] }
 }
 
-/// Drives the lab's cluster as two users, enough to approve a switchover.
+/// Drives the lab's cluster as two users, because approving a switchover takes two.
 struct ClusterDriver<'l> {
     lab: &'l Lab,
     ana: Operator,
@@ -239,7 +241,8 @@ impl ClusterDriver<'_> {
             .ok_or_else(|| BenchError::bad_response(process, "it is not there"))
     }
 
-    /// Returns the ms that this process takes to simulate an idle day, starting from the cluster's full state.
+    /// Returns how many milliseconds the offline `simulate` analysis takes for a day without incidents, starting from
+    /// the cluster's full state.
     async fn simulate(&self) -> Result<f64, BenchError> {
         let now = SystemClock.wall();
         let window = format!("since={}&until={now}", now - Millis::secs(2));
@@ -272,7 +275,7 @@ impl ClusterDriver<'_> {
     }
 }
 
-/// Writes one day of history that has only reports and renewals, and returns its time range.
+/// Writes one day of history that has only health reports and session renewals, and returns its time range.
 fn write_idle_day(folder: &Path, mut records: Records) -> std::io::Result<(WallTime, WallTime)> {
     const INTERVAL_MS: u64 = 5_000;
     const DAY_MS: u64 = 86_400_000;

@@ -46,7 +46,7 @@ const VERSION_INTERVAL_MS: u64 = 180_000;
 const COMPACTION_GROUP_SIZE: u64 = 32;
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The results of one measurement process.
+/// The table metrics that one measuring subprocess reports.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct TableMetrics {
     start_ms: f64,
@@ -62,7 +62,7 @@ const ROWS: [RowSpec<MetricGetter>; 3] = [
     ("a new holder's first version, ms", AllowedGrowth::Constant, |it| it.version_ms),
 ];
 
-/// Measures each selected row at both history lengths in [`DAYS`].
+/// Measures each selected row at both history lengths in [`HISTORY_DAYS`].
 pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     let wanted = options.select(&ROWS);
     if wanted.is_empty() {
@@ -114,10 +114,11 @@ pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BoxError> {
     Ok(TableMetrics { start_ms, memory_mib, version_ms })
 }
 
-/// Writes `days` of table versions as a holder would: one file each, compacted in small groups and again a day later.
+/// Writes `days` of table versions as a lease holder would. Each version adds one file. The files are compacted in
+/// small groups, and compacted again a day later.
 ///
 /// Each recent version, which a worker may keep in memory, gets its own log record. Older versions share one record per
-/// day, so that filling takes only minutes.
+/// day, so that writing the table takes only minutes.
 async fn fill(folder: &Path, days: u64) -> Result<(), BoxError> {
     let (sink, _, _) = open(folder)?;
     sink.enable_log_shortening();

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 pub const MINUTE_US: u64 = 60_000_000;
 
-/// The results of one measurement process.
+/// The candle store metrics that one measuring subprocess reports.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct CandleMetrics {
     start_ms: f64,
@@ -77,7 +77,7 @@ pub async fn measure_startup(options: &Options) -> Result<bool, BenchError> {
     Ok(holds)
 }
 
-/// Fills a directory for each size and returns the measurements of each.
+/// Writes a candle store of each history size, and returns the measurements of each store.
 async fn measure(
     options: &Options,
     sizes: &[HistorySize],
@@ -93,7 +93,7 @@ async fn measure(
 
 pub(super) fn empty_folder(options: &Options, name: &str) -> Result<PathBuf, BenchError> {
     let folder = options.lab_args.data.join(name);
-    drop(std::fs::remove_dir_all(&folder)); // Left over from an earlier run, if any.
+    drop(std::fs::remove_dir_all(&folder)); // Remove the directory if an earlier run left it behind.
     std::fs::create_dir_all(&folder).context("the folder")?;
     Ok(folder)
 }
@@ -164,12 +164,12 @@ pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BoxError> {
     Ok(CandleMetrics { start_ms, memory_mib, first_write_ms, digest_ms, concurrent_write_ms })
 }
 
-/// Number of final minutes written as one batch each, as a holder would: half a day, which is more than a log keeps in
-/// memory.
+/// Number of most recent minutes that each get their own batch, as when a lease holder writes them. Half a day is more
+/// than a log keeps in memory.
 const UNBATCHED_MINUTES: u64 = 720;
 
-/// Writes `size.days` of candles. All but the last hours go in large batches, because one batch per minute would take
-/// an hour.
+/// Writes `size.candle_days` days of candles. All but the last hours are written in large batches, because writing one
+/// batch per minute of candles would take an hour.
 async fn fill(folder: &Path, size: HistorySize) -> Result<(), BoxError> {
     let (sink, _) = open(folder)?;
     sink.enable_log_shortening();

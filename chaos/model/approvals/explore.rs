@@ -8,7 +8,7 @@ use stateright::{Model, Property};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Workers follow their directives and report, then the controller proposes.
+    /// The workers act on their directives and report their state, then the controller's proposals are applied.
     Work,
     /// A user requests a switchover.
     RequestSwitchover { identity: usize, to: usize },
@@ -18,7 +18,7 @@ pub enum Action {
     Deny { identity: usize, id: u64 },
     /// A user cancels a promotion.
     Cancel { identity: usize, id: u64 },
-    /// Just over half an approval's lifetime passes on LogTime, the leader's wall clock, or both.
+    /// Just over half an approval's lifetime passes on the log's clock (LogTime), the leader's wall clock, or both.
     Wait { log: bool, wall: bool },
     /// A worker ends its session.
     Leave(usize),
@@ -156,7 +156,8 @@ impl ApprovalModel {
         Some(())
     }
 
-    /// Applies a denial or cancellation. It counts as final if it is accepted while the promotion can still be stopped.
+    /// Applies a denial or cancellation. If the state machine accepts it while the promotion can still be stopped,
+    /// marks the request as denied, so that a later grant counts as a violation.
     fn deny_or_cancel(
         &self,
         state: &mut State,

@@ -38,11 +38,11 @@ pub enum Action {
     Propose(Digested<Command>),
     /// A user requests a switchover to the second region.
     Switchover,
-    /// A drained holder times out and resumes writing.
+    /// A holder that has stopped writing for a switchover times out and resumes writing.
     Resume(usize),
     /// A holder's handover is applied to the state machine.
     HandOver(usize),
-    /// The controller hands over on the holder's behalf. Used only by a mutant.
+    /// The controller gives up the lease on the holder's behalf. Used only to inject a deliberate bug.
     HandOverForHolder(usize),
 }
 
@@ -50,7 +50,8 @@ impl Model for SinkModel {
     type State = State;
     type Action = Action;
 
-    /// Starts with the first region as primary, and the others as replicas that have its opening record.
+    /// Starts with the first region as primary, and the other regions as replicas that have the first record of its
+    /// epoch.
     fn init_states(&self) -> Vec<State> {
         let mut config = setup::config(timing(), limits(), 3, self.bounds.mode);
         config.scopes.values_mut().for_each(|policy| policy.people = 1);
@@ -297,7 +298,8 @@ impl SinkModel {
         site.handover.is_none() || self.has_mutant(Mutant::AbortAfterHandover)
     }
 
-    /// Lets a drained holder resume writing after its barrier, as it does when the drain times out on its own clock.
+    /// Lets a holder that stopped for a switchover resume writing after its barrier record, as it does when its wait
+    /// times out on its own clock.
     fn resume(&self, state: &mut State, at: usize) {
         let site = &mut state.sites[at];
         if self.has_mutant(Mutant::AbortAfterHandover)
@@ -327,7 +329,8 @@ impl SinkModel {
         }
     }
 
-    /// Returns whether all sinks that hold an accepted record at a sequence number hold the same record.
+    /// Returns whether all sinks hold the same record at each sequence number. Records that lie beyond the end of their
+    /// epoch are ignored.
     fn ranges_agree(&self, state: &State) -> bool {
         let history = &self.scope(&state.cluster).history;
         let accepted = |record: &Record, seq: usize| seq as u64 <= range_end(history, record.token);
@@ -343,8 +346,8 @@ impl SinkModel {
         })
     }
 
-    /// Returns whether a replica holds no record beyond the ranges of the epochs that it has acknowledged, which are
-    /// those up to its token.
+    /// Returns whether a replica holds no record that lies beyond the end of its epoch. Only the epochs that the
+    /// replica knows of count, which are those up to its token.
     fn serves_no_fork(&self, state: &State, site: &Site) -> bool {
         let Some((_, token)) = site.follows else { return true };
         let history = &self.scope(&state.cluster).history;
@@ -354,7 +357,8 @@ impl SinkModel {
         records.all(|(at, record)| (at as u64) < range_end(&known, record.token))
     }
 
-    /// Returns whether, for each epoch that a switchover ended, no sink holds a record of that epoch beyond its range.
+    /// Returns whether no sink holds a record beyond the end of an epoch that a switchover ended. The switchover would
+    /// have lost such a record.
     fn switchovers_lose_nothing(&self, state: &State) -> bool {
         let machine = state.cluster.machine();
         let history = &self.scope(&state.cluster).history;

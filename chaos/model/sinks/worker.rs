@@ -27,7 +27,8 @@ impl SinkModel {
                     .and_then(|name| setup::regions().iter().position(|region| *region == name));
                 self.follow(state, at, upstream, token);
             }
-            // Barriers and seals wait for a write that has already passed the token check.
+            // If a write has already passed the token check, the worker waits for it before writing a barrier record or
+            // sealing the sink.
             Want::Drain { .. } | Want::Seal { .. } | Want::HandOver(_) | Want::FetchTail { .. }
                 if busy && !self.has_mutant(Mutant::SealDuringWrite) => {}
             Want::Drain { promotion, token, .. } => {
@@ -88,7 +89,7 @@ impl SinkModel {
         }
         let opened = sink.chain.iter().any(|record| record.token == token);
         if !opened {
-            sink.chain.truncate(start.seq as usize); // Records beyond the start were never visible.
+            sink.chain.truncate(start.seq as usize); // Records beyond the new epoch's start were never visible to readers.
             if sink.end() != start {
                 return;
             }
@@ -187,7 +188,8 @@ impl SinkModel {
         let sink = &site.sink;
         let barred = sink.ends_with_barrier(write.presented_token)
             && !self.has_mutant(Mutant::BarrierIsAFlag);
-        // A primary may write only after its opening record, and not after its barrier.
+        // A primary may write only after the record that opens its epoch, and not after the barrier record that marks
+        // where it stopped.
         let opened =
             write.replicated || sink.chain.iter().any(|r| r.token == write.presented_token);
         if write.presented_token < sink.highest || !opened || (barred && !write.replicated) {

@@ -94,7 +94,8 @@ impl<'a> PromotionAudit<'a> {
         if end.action != outcome.as_str() || Some(end.at) != promotion.ended {
             return Err("another end is recorded".to_owned());
         }
-        // Only `settled` may follow the end: it records the actual loss once all regions are back.
+        // Only a `settled` audit entry may follow the entry that ends the promotion. It records the actual data loss
+        // once all regions are back.
         if self.0.iter().rfind(|entry| entry.action != "settled") != Some(end) {
             return Err("an entry follows the end".to_owned());
         }

@@ -59,7 +59,8 @@ fn check_epoch(scope: &Scope) -> Result<(), Violation> {
     }
 }
 
-/// Checks that the audit log explains the vacancy: a `vacant` entry with a reason follows the scope's last `grant`.
+/// Checks that the audit log says why the scope has no holder: a `vacant` entry with a reason must follow the scope's
+/// last `grant` entry.
 fn check_vacancy_reason(machine: &Machine) -> Result<(), Violation> {
     let name = warm().to_string();
     let about = machine.audit().values().rev();

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The log entry that triggers the trap.
+/// The log entry at which the leader is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trigger {
     At(CrashPoint),
@@ -43,7 +43,7 @@ pub(crate) struct Trap {
 #[derive(Default)]
 struct State {
     trigger: Option<(Trigger, EntryStage)>,
-    /// The process lifetime whose controller commands are held back until the trapped entry is applied.
+    /// The lifetime id of the leader process whose controller commands are held back until the chosen entry is applied.
     held_lifetime: Option<u64>,
     caught: Option<u64>,
 }
@@ -80,7 +80,7 @@ impl Trap {
         self.state().trigger = None;
     }
 
-    /// Waits until the trap catches a leader, and returns its node id.
+    /// Waits until a leader has been cut off at the chosen entry, and returns its node id.
     pub(super) async fn next_caught(&self) -> u64 {
         loop {
             if let Some(node) = self.state().caught.take() {
@@ -107,7 +107,7 @@ impl Trap {
     }
 }
 
-/// A proposal that matched the trap, with the leader that made it.
+/// The proposal at which the leader is to be killed, with the leader that made it.
 struct TrappedProposal<'a> {
     trap: &'a Trap,
     world: &'a Arc<World>,
@@ -137,7 +137,8 @@ impl TrappedProposal<'_> {
                 }
             }
         }
-        // Die immediately, with the entry written but not synced, or with the entry in flight to the followers.
+        // Pick when the leader dies: immediately, when the entry is written but not synced, or when the entry is in
+        // flight to the followers.
         let wait = Duration::from_micros(*self.world.pick(&[0, 200, 2500]));
         tokio::select! {
             biased;

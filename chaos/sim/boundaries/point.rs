@@ -72,9 +72,11 @@ pub enum CrashMode {
     Appended,
     /// The leader dies once it has applied the entry, before its next proposal reaches any log.
     Applied,
-    /// As `Applied`, and the next leader dies once it has appended the promotion's next entry.
+    /// The leader dies once it has applied the entry, and the next leader dies once it has appended the promotion's
+    /// next entry.
     Twice,
-    /// As `Applied`, and the target's worker dies too. If that causes a rollback, the leader that rolls back also dies.
+    /// The leader dies once it has applied the entry, and the target region's worker dies too. If that causes a
+    /// rollback, the leader that rolls back also dies.
     WithCandidate,
 }
 

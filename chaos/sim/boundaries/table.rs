@@ -16,7 +16,7 @@ pub struct BoundarySummary {
     slowest: Duration,
     /// The number of leaders that died while rolling back a promotion.
     rollback_crashes: u64,
-    /// The number of runs that did not reach their boundary.
+    /// The number of runs that failed to kill the leader at the intended step boundary.
     pub missed: u64,
 }
 

@@ -39,8 +39,8 @@ impl RecoveryError {
     }
 }
 
-/// Fails with the damage that a worker's log has reported, if any. In production, other regions supply the damaged
-/// records.
+/// Returns an error if a worker's log reported damage when it was opened. In production, other regions would supply the
+/// damaged records.
 pub fn ensure_undamaged(findings: &Findings) -> Result<(), RecoveryError> {
     let result = findings.take_result();
     match result.is_failure() {

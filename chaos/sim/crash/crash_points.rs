@@ -6,7 +6,8 @@ use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
 
 /// The number of random crash states in which each sector and each directory entry survives or is lost independently.
 const SECTOR_SEEDS: u64 = 12;
-/// The distance between tears in zero padding, where every offset gives the same content.
+/// The distance in bytes between the offsets at which a write is torn within its zero padding. It is large, because
+/// every such offset leaves the same content.
 const PADDING_TEAR_STEP: usize = 4096;
 
 pub fn test_crashes<P: Component>(component: &P, options: CrashOptions) -> Report {
@@ -43,7 +44,7 @@ pub fn test_crashes<P: Component>(component: &P, options: CrashOptions) -> Repor
     })
 }
 
-/// Returns the report label of a crash: the component's name and the directory of the last unsynced write.
+/// Returns the label under which a crash is counted: the component's name and the directory of the last unsynced write.
 fn crash_label(component: &str, disk: &SimDisk) -> String {
     let path = disk.last_pending().map(|(path, _)| path).unwrap_or_default();
     let folder = path.parent().and_then(|dir| dir.file_name()).and_then(|name| name.to_str());
@@ -60,7 +61,7 @@ fn crash_states(disk: &SimDisk, step: usize) -> Vec<Keep> {
     }
     keeps.extend((0..SECTOR_SEEDS).map(|seed| Keep::Sectors { seed }));
     if let Some((_, bytes)) = disk.last_pending() {
-        // A direct write has zero padding after its content.
+        // A direct I/O write is padded with zeros, so find where its content ends.
         let content = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         keeps.extend((0..=content).step_by(step.max(1)).map(|bytes| Keep::Torn { bytes }));
         let zeros = (content..bytes.len()).step_by(PADDING_TEAR_STEP).skip(1);

@@ -14,7 +14,7 @@ const MIDDLE_STRIDE: usize = 61;
 
 pub fn test_damage<P: Component>(component: &P, options: CrashOptions) -> Report {
     let disk = SimDisk::new();
-    // The crash tests report a workload that panics.
+    // A workload that panics is skipped here, because `test_crashes` already reports the panic.
     let Ok(expected) = catch_panics(|| component.run(&disk)) else { return Report::default() };
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
@@ -77,7 +77,7 @@ fn damage_cases(disk: &SimDisk) -> Vec<(PathBuf, Damage)> {
     for path in disk.files() {
         let Ok(bytes) = disk.read(&path) else { continue };
         if bytes.is_empty() {
-            continue; // A lock file.
+            continue; // An empty file is a lock file, which has nothing to damage.
         }
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         let head = 0..HEAD_BYTES.min(used);

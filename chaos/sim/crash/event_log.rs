@@ -1,5 +1,5 @@
-//! Crash test of the worker's event log: appended events stay readable until a consumer acknowledges them, and the
-//! feeds' resume points survive.
+//! Crash test of the worker's event log. Appended events must stay readable until a consumer acknowledges them, and the
+//! positions from which the venue feeds resume must survive.
 
 use super::component::{Component, RecoveryError, block_on_paused};
 use crate::market::busiest_source;

@@ -24,10 +24,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of sessions to open: enough for several snapshots, purges and segments.
+/// The number of sessions to open: enough to cause several snapshots, log purges and log segments.
 const SESSIONS: u64 = 40;
 const ID: u64 = 1;
-/// Long enough for any election, in simulated time.
+/// How long to wait for leadership, in simulated time. It is long enough for any election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct ControlNode;
@@ -39,7 +39,7 @@ pub struct NodeProgress {
     pub term: u64,
     /// The index of the last acknowledged entry.
     pub index: u64,
-    /// The end of the audit chain after that entry.
+    /// The end of the audit log's hash chain after the last acknowledged entry.
     pub audit: Position,
 }
 
@@ -88,7 +88,7 @@ pub async fn run_workload(node: &Node, expected: &mut NodeProgress) {
     node.shutdown().await;
 }
 
-/// Opens the session with this boot number. Number 0 initializes the cluster instead.
+/// Opens a session with `number` as its boot id. If `number` is 0, initializes the cluster instead.
 async fn open_session(node: &Node, number: u64) -> Result<Committed, ProposeError> {
     let (actor, command) = match number {
         0 => (Actor::Node(ID), Command::Found(Found { id: ClusterId(7), config: config() })),
@@ -135,7 +135,7 @@ pub async fn check(
             head.seq, expected.audit.seq
         ));
     }
-    let number = 1000 + term; // A boot number that the workload never used.
+    let number = 1000 + term; // Pick a boot id that the workload never used.
     match open_session(&node, if expected.index == 0 { 0 } else { number }).await {
         Ok(done) if done.index > expected.index => Ok(()),
         Ok(done) => lost(format!("the next entry got index {}", done.index)),

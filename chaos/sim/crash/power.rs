@@ -16,12 +16,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-/// Large enough for several segments and the file system's metadata.
+/// The size of the disk image, large enough for several log segments and the file system's metadata.
 const IMAGE_BYTES: u64 = 96 << 20;
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// The maximum number of appends that one sync acknowledges.
 const MAX_APPENDS_PER_SYNC: u64 = 8;
-/// The upper bound for the random number of acknowledged records that triggers the cut.
+/// The power is cut after a random number of acknowledged records, up to this maximum.
 const ACKED_MAX: u64 = 2_000;
 
 /// A Python script that issues FS_IOC_SHUTDOWN with NOLOGFLUSH: no further write reaches the device, not even the

@@ -1,4 +1,5 @@
-//! Crash test of a sink: its batch log, fence and forks, and the store that is rebuilt from the log.
+//! Crash test of a sink: its batch log, its highest fencing token, its forks, and the store that is rebuilt from the
+//! log.
 
 use super::component::{Component, RecoveryError, block_on_paused};
 use crate::spawn::task_writer;
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const REGION: &str = "us-east-1";
-/// Small, so that an epoch spans several segments.
+/// The size of a log segment. It is small, so that an epoch spans several segments.
 const SEGMENT_BYTES: u64 = 4096;
 const EPOCHS: u64 = 4;
 

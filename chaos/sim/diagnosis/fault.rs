@@ -1,4 +1,4 @@
-//! Injects the fault for each label, and defines the correct diagnosis for it.
+//! Injects the fault for each fault class ([`Label`]), and defines the correct diagnosis of that fault.
 
 use super::Label;
 use crate::cluster::{Cluster, NODES, region, warm};
@@ -22,7 +22,7 @@ pub(super) struct Fault {
     other_region_id: u64,
 }
 
-/// The mechanism that produces a fault. Some labels have several.
+/// The mechanism that produces a fault. Some fault classes can be produced by several mechanisms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FaultKind {
     Nothing,
@@ -34,7 +34,8 @@ enum FaultKind {
     Cut,
     /// The worker crashes while its node keeps running.
     WorkerDies,
-    /// The worker is partitioned from all nodes, so its lease expires while its region still reports.
+    /// The worker is partitioned from all nodes, so its lease expires while its region's node still sends health
+    /// reports.
     WorkerCut,
     /// The worker's task that writes batches is frozen.
     Stall,
@@ -185,7 +186,7 @@ impl Fault {
         }
     }
 
-    /// Keeps the fault active for `span`, driving the kinds that need periodic action.
+    /// Keeps the fault active for `span`, repeating the action of faults that are periodic.
     pub async fn sustain(&self, world: &World, span: Duration) {
         let (node, end) = (self.region_id, world.now() + span);
         match self.kind {
@@ -204,7 +205,7 @@ impl Fault {
                     false => world.reconnect(CUT_LABEL),
                 }
             }
-            // Count one second's API responses (twenty) in the node's metrics.
+            // Add twenty API responses, one second's worth, to the node's metrics, with the given share of errors.
             FaultKind::Errors { permille } => {
                 if let Some(handle) = world.node(node) {
                     for n in 0..20 {
@@ -229,7 +230,8 @@ impl Fault {
     }
 }
 
-/// Longer than any fault lasts, but finite, so that messages waiting for a frozen process are eventually delivered.
+/// How long a process is frozen. This is longer than any fault lasts, but finite, so that messages waiting for a frozen
+/// process are eventually delivered.
 const FREEZE_DURATION: Duration = Duration::from_secs(78);
 const VENUE: &str = "kraken";
 const CUT_LABEL: &str = "labelled";

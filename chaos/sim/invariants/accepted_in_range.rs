@@ -1,5 +1,5 @@
-//! Invariant: the accepted ranges of two tokens never overlap. A sink that knows of a later epoch accepts no record of
-//! an older token beyond that epoch's start, whatever the record's source.
+//! Invariant: the ranges of sequence numbers that sinks accept under two tokens never overlap. A sink that knows of a
+//! later epoch accepts no record of an older token beyond that epoch's start, whatever the record's source.
 
 use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::model::scope::Epoch;
@@ -15,7 +15,8 @@ pub struct AcceptedInRange {
 }
 
 impl AcceptedInRange {
-    /// Returns a later epoch, no newer than `known_token`, whose start the sink's last record lies beyond.
+    /// Returns an epoch that the sink's last record overlaps: the record has an older token, but lies beyond the
+    /// epoch's start. Only epochs up to `known_token` are considered.
     fn overlapped_epoch(&self, view: &SinkView, known_token: Token) -> Option<&Epoch> {
         let last = view.last?;
         self.epochs.iter().find(|epoch| {
@@ -42,7 +43,7 @@ impl Invariant for AcceptedInRange {
                     return Ok(());
                 };
                 if view.end.seq <= ended {
-                    return Ok(()); // The chain was truncated or has not grown.
+                    return Ok(()); // The sink has accepted no new record: its chain was truncated or has not grown.
                 }
                 if let Some(epoch) = self.overlapped_epoch(view, known_token) {
                     let last = view.last.map_or(Token::NONE, |last| last.token);

@@ -17,7 +17,8 @@ impl Invariant for ExecutedOnce {
         if self.seen_keys.insert(key.clone()) {
             return Ok(());
         }
-        // Expiries that are audited at the same index have another actor, and are not caused by the retry.
+        // Look only at audit entries of the retry's own actor. Expiries can be audited at the same index, but they have
+        // another actor and are not caused by the retry.
         let index = seen.log_id.index;
         let newest = seen.machine.audit().values().rev().take_while(|noted| noted.index == index);
         match newest.into_iter().find(|noted| noted.actor == entry.actor) {

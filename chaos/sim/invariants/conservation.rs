@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct ForkRowsConserved {
     first_entry: FirstApply,
-    /// The number of rows in the forks of each merge order, by order id.
+    /// The number of rows in the forks that each merge request covers, by the request's id.
     rows_by_order: BTreeMap<u64, u64>,
-    /// The order id, fork digest and token of each scope's last merge. The token matters because a later holder may
-    /// lack the merged rows.
+    /// The request id, fork digest and fencing token of each scope's last merge. The token matters because a later
+    /// holder may lack the merged rows.
     last_merge: BTreeMap<ScopeId, (u64, Hash, Token)>,
 }
 

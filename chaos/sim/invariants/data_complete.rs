@@ -1,9 +1,10 @@
-//! Invariant: data that is served as complete equals the venue's own list, and no trade is missing before the time up
-//! to which the data is reported as proven. After healing, every region has every trade that any region or the venue still has,
-//! from the first trade that any region received, and serves it as complete.
+//! Invariant: data that a worker serves as complete equals the venue's own list of trades. If a worker reports that its
+//! data is complete up to some time, no trade before that time is missing. After all faults have ended, every region
+//! has every trade that any region or the venue still has, from the first trade that any region received, and serves
+//! that data as complete.
 //!
-//! Unlike the other invariants, this one polls: [`watch`] samples each worker during the faults, and [`after_healing`]
-//! waits for all workers to catch up.
+//! Unlike the other invariants, this one polls: [`watch`] samples each worker during the faults, and
+//! [`wait_for_complete_data`] waits for all workers to catch up.
 
 use crate::cluster::{cold, warm};
 use crate::invariants::Violation;
@@ -22,13 +23,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// A table version is committed before its log entry is written, and a failed write is repeated at the next
-/// scan. The coverage record may be ahead of the files for this many samples in a row.
+/// For how many samples in a row a worker may claim trades that are not in its table files yet. This lag arises because
+/// a table version is committed before its log entry is written, and a failed write is repeated only at the next scan.
 const TABLE_SAMPLES_BEHIND_MAX: u32 = 8;
-/// Covers a repair's longest backoff, plus the responses that it needs to declare a trade lost.
+/// The time allowed for repairing missing trades. It covers a repair's longest backoff, plus the responses that the
+/// repair needs before it declares a trade lost.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(240);
 
-/// Samples a worker until it dies, and records a violation if its coverage record overstates its data.
+/// Samples a worker until it dies, and records a violation if the worker claims to have trades that it does not have.
 pub(crate) async fn watch(world: Arc<World>, worker: WorkerHandle) {
     let mut reader = Reader::new(world.clone(), worker);
     let mut samples_behind = 0;
@@ -101,7 +103,7 @@ async fn find_missing_data(
     Ok(None)
 }
 
-/// A snapshot of one worker's stored data and of its claimed coverage.
+/// A snapshot of the trades that one worker stores, and of the trades that it claims to have.
 struct Sample {
     coverage: Vec<(Source, SourceCoverage)>,
     logged: SourceIds,
@@ -127,7 +129,7 @@ impl Sample {
         })
     }
 
-    /// Returns the ids of `ids` that a scope does not hold.
+    /// Returns those trade ids in `ids` that the worker does not store for `scope`.
     fn absent(&self, scope: &ScopeId, source: &Source, ids: &IdSet) -> IdSet {
         let held = match scope.tier {
             Tier::Hot => &self.logged,
@@ -138,7 +140,7 @@ impl Sample {
         held.get(source).map_or_else(|| ids.clone(), |held| ids.without(held))
     }
 
-    /// Describes the first coverage row that claims trades which a reader does not find.
+    /// Describes the first row of the worker's coverage report that claims trades which a reader cannot find.
     fn overstated(&self) -> Option<(Tier, String)> {
         let span = |ids: IdSpan| IdSet::span(ids.first, ids.last);
         let overstates = |(source, row): &(Source, SourceCoverage)| {
@@ -151,7 +153,8 @@ impl Sample {
                 claimed = claimed.without(stored);
             }
             let absent = self.absent(&row.scope, source, &claimed);
-            // A flipped bit is unknown to the worker until the scrub reaches the file.
+            // Tolerate missing table rows while files are damaged: the worker does not know of a flipped bit until its
+            // background scrub reads the file.
             let is_partial = self.tables.has_gap || !self.tables.damaged.is_empty();
             let is_excused = row.scope.tier == Tier::Cold && is_partial;
             (!absent.is_empty() && !is_excused)

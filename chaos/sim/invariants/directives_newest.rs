@@ -22,7 +22,7 @@ impl Invariant for DirectivesNeverRegress {
         let Some(report) = renew.report.scopes.get(&warm()) else { return Ok(()) };
         let known = self.last_reported.entry(renew.session.clone()).or_default();
         if renew.seq <= known.0 {
-            return Ok(()); // A retried or older renewal.
+            return Ok(()); // Ignore a retried or older renewal.
         }
         let before = std::mem::replace(known, (renew.seq, report.rev));
         if report.rev < before.1 {

@@ -1,5 +1,6 @@
-//! Invariant: a sink's highest token never decreases, even across crashes. The end that a sink reports for a seal is
-//! final until the grant, except for the tail that the promotion's target fetches.
+//! Invariant: a sink's highest token never decreases, even across crashes. Once a sink has reported its end position
+//! for a seal, it accepts no more records until the grant, except for the missing records that the promotion's target
+//! region fetches.
 
 use super::{Context, Event, Invariant, Violation};
 use crate::network::region_id_of;
@@ -14,8 +15,8 @@ pub struct FenceHolds {
     /// The token and end position of each sink's latest seal.
     sealed: BTreeMap<u64, (Token, Position)>,
     granted: Token,
-    /// The position up to which a region may fetch a tail under each token. Entries are kept, because a fetch may
-    /// complete after its promotion was rolled back.
+    /// The position up to which each region may fetch its missing records under each token. Entries are never removed,
+    /// because a fetch may complete after its promotion was rolled back.
     fetches: BTreeMap<(Token, RegionName), Position>,
 }
 
@@ -30,7 +31,7 @@ impl Invariant for FenceHolds {
                 }
                 Ok(())
             }
-            // The fence was lost with the disk, so only tokens that the new disk has seen count.
+            // The sink's highest token was lost with the disk, so only tokens that the new disk has seen count.
             Event::Wiped { worker } => {
                 self.highest.remove(worker);
                 self.sealed.remove(worker);

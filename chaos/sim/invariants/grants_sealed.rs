@@ -1,5 +1,6 @@
-//! Invariant: before a grant, enough sinks reject lower tokens, and the new epoch starts no earlier than the end of any
-//! sink whose seal was counted. Seals are observed at the sinks, not taken from their reports.
+//! Invariant: before a lease is granted, enough sinks are sealed (reject lower tokens), and the new epoch starts no
+//! earlier than the end of any sink whose seal the state machine counted. Seals are observed at the sinks, not taken
+//! from the workers' reports.
 
 use super::{Context, Event, Invariant, Violation, entry_of};
 use crate::cluster::region;
@@ -12,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct GrantsSealed {
     /// Each sink's end position at the time it was sealed, by token and worker.
     sealed: BTreeMap<(Token, u64), Position>,
-    /// Seals of a disk that was wiped since. Each counts until the new disk is sealed under the same token.
+    /// The seals, by token and worker, whose disk has since been wiped. Such a seal still counts until the new disk is
+    /// sealed under the same token.
     wiped: BTreeSet<(Token, u64)>,
     granted: Token,
     /// The reserved token and the regions whose seals the state machine had recorded, as of the previous entry.

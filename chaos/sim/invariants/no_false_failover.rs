@@ -12,7 +12,7 @@ use cryptorun_raft::probe::AppliedEntry;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Allows for detection clocks that run up to 1% fast, and for a report's network delay.
+/// A tolerance for failure detector clocks that run up to 1% fast, and for the network delay of a health report.
 const SLACK: Duration = Duration::from_millis(500);
 /// A holder that cannot write tries again after this time.
 const WRITE_RETRY: Duration = Duration::from_secs(1);
@@ -73,7 +73,8 @@ impl Invariant for NoFalseFailover {
                         Ok(())
                     }
                     Command::RequestPromotion(_) if self.is_read_only(*worker, now, seen) => Ok(()),
-                    // The controller's switchovers follow from an approved region drain, which `people_agree` checks.
+                    // The controller requests a switchover only for an approved region drain, which the `people_agree`
+                    // invariant checks.
                     Command::RequestPromotion(request) if request.kind == Kind::Switchover => {
                         Ok(())
                     }

@@ -15,7 +15,7 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Allows for clocks being read at slightly different moments, and for rate changes during a lease.
+/// A tolerance for clocks being read at slightly different moments, and for clock rate changes during a lease.
 const SLACK: Duration = Duration::from_millis(45);
 
 #[derive(Default)]
@@ -25,7 +25,8 @@ pub struct OneHolder {
     granted: Token,
     /// The token, holder and expiry of the lease, as of the previous entry.
     lease: Option<(Token, SessionKey, LogTime)>,
-    /// The last holder stopped and released its lease, so the next grant needs no guard interval.
+    /// Whether the last holder stopped and released its lease, in which case the next grant needs no safety margin
+    /// (guard interval).
     was_released: bool,
     /// The true time at which the cluster considers each token's lease expired, given the renewals so far.
     expiries: BTreeMap<Token, Duration>,

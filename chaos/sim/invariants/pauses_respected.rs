@@ -1,5 +1,6 @@
-//! Invariant: the controller requests no promotion for a scope that is paused or in `observe` mode. It requests
-//! switchovers only on behalf of users who approved them earlier, so a pause blocks them but the mode does not.
+//! Invariant: the controller requests no promotion for a scope that is paused or in `observe` mode. Switchovers are an
+//! exception: the controller requests them only on behalf of users who approved them earlier, so a pause blocks them
+//! but `observe` mode does not.
 
 use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::model::command::Command;

@@ -157,7 +157,8 @@ impl Invariant for RequiredApprovals {
                     wrong = Err(format!("{} took {user}'s name after its time", it.promotion));
                 }
             }
-            // Break-glass also counts as that user's approval, which may complete the required number.
+            // A break-glass override also counts as that user's approval, which may bring the approvals to the required
+            // number.
             (Command::BreakGlass(it), Actor::Person(user)) => {
                 self.record_approval(machine, it.promotion, user);
             }

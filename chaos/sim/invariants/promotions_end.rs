@@ -40,7 +40,7 @@ impl PromotionsEnd {
         let granted = promotion.is_past_grant();
         let fits = match outcome {
             Outcome::Done => granted,
-            // Superseded after its grant, or while it was still waiting for approval.
+            // A promotion may be superseded only after its grant, or while it is still waiting for approval.
             Outcome::Superseded { .. } => granted || promotion.token.is_none(),
             Outcome::RolledBack { .. } => !granted,
             Outcome::Denied { .. }

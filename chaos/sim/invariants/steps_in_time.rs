@@ -1,7 +1,7 @@
-//! Invariant: a leader that stays in office ends a promotion step that has passed its deadline.
+//! Invariant: a node that remains leader ends any promotion step that has passed its deadline.
 //!
-//! The leader gets time to react: a violation requires two later entries from it, stamped seconds apart, which must
-//! follow anything that it proposed about the overdue step.
+//! The leader gets time to react. A violation is reported only after the same leader has written two later entries,
+//! timestamped seconds apart, because those must come after anything that it proposed about the overdue step.
 
 use super::{Context, Event, FirstApply, Invariant, Violation};
 use cryptorun_core::machine::Machine;
@@ -20,7 +20,7 @@ const fn step_deadline(step: Step) -> Millis {
         Step::Preflight | Step::Reserve | Step::Report => Millis::secs(10),
         Step::Drain | Step::Seal | Step::InvalidateCaches | Step::Redirect => Millis::secs(30),
         Step::FetchTail => Millis::secs(120),
-        // The lease expiry time of the simulated profile, plus ten seconds.
+        // The grant step's deadline is the lease expiry time of the simulated timing profile, plus ten seconds.
         Step::Grant => Millis::secs(16),
         Step::Activate | Step::Validate => Millis::secs(60),
     }
@@ -33,7 +33,7 @@ struct OverdueStep {
     leader: (u64, u64),
     /// An upper bound on the leader's LogTime when the step was first seen overdue.
     seen: LogTime,
-    /// The stamp of the first entry that is more than [`REACTION_TIME`] after `seen`.
+    /// The timestamp of the first entry that is more than [`REACTION_TIME`] after `first_seen_at`.
     after: Option<LogTime>,
 }
 

@@ -26,7 +26,8 @@ impl Invariant for TokensNeverDecrease {
             return Err(format!("LogTime went from {} back to {log}", self.now));
         }
         self.now = log;
-        // LogTime may lead true time only by the clock rate error (1% is allowed), plus 10 ms for the start of the run.
+        // The log's clock (LogTime) may be ahead of true time only by the clock rate error (1% is allowed), plus 10 ms
+        // for the start of the run.
         let true_ms = u64::try_from(context.now.as_millis()).unwrap_or(u64::MAX);
         if context.drift_bounded && log.0 > true_ms + true_ms / 100 + 10 {
             return Err(format!("LogTime {log} runs ahead of true time {true_ms} ms"));

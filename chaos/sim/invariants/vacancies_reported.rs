@@ -1,7 +1,8 @@
-//! Liveness invariant: users are notified of every scope that stays vacant, and no promotion outlives its grant.
+//! Liveness invariant: users are notified of every scope that stays without a holder, and no promotion stays open after
+//! the lease that it granted has ended.
 //!
 //! Only time in which a leader could act counts. Between two entries, that is the smaller of the elapsed LogTime and
-//! true time: a leader without a quorum stamps entries that are committed later, all at once.
+//! the elapsed true time, because a leader without a quorum timestamps entries that are committed later, all at once.
 
 use super::{Context, Event, Invariant, Violation};
 use crate::tally::Tally;
@@ -20,7 +21,7 @@ const REACTION_TIME: Millis = Millis::secs(10);
 pub struct VacanciesReported {
     /// The LogTime of the latest entry, and the true time at which it was first applied.
     latest: Option<(LogTime, Duration)>,
-    /// The time for which each vacant scope has been overdue without a report.
+    /// For each scope without a holder, how long a promotion request or a notification has been overdue.
     unreported: BTreeMap<ScopeId, Millis>,
 }
 

@@ -9,7 +9,7 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Allows for clock rate changes during a lease.
+/// A tolerance for clock rate changes during a lease.
 const SLACK: Duration = Duration::from_millis(45);
 
 #[derive(Default)]

@@ -21,9 +21,9 @@ pub struct Operation {
 pub enum OperationKind {
     /// Sets the register to this value. No value is written twice.
     Write { value: String },
-    /// Observed this value in the register.
+    /// Reads the register and observes this value.
     Read {
-        /// `None` before the first write.
+        /// The value that was read, or `None` if the register had not been written yet.
         value: Option<String>,
     },
 }

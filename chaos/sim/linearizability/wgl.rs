@@ -52,7 +52,8 @@ pub fn check(history: &[Operation]) -> Verdict {
 struct Search {
     /// A doubly linked list of calls and returns in time order. Index 0 is the head sentinel.
     list: Vec<Node>,
-    /// The id of the value that each operation writes, if any. In `reads`, id 0 means an unset register.
+    /// For each operation, the id of the value that it writes, or `None` if it is a read. `reads` uses the same ids,
+    /// with 0 for an unset register.
     writes: Vec<Option<u32>>,
     reads: Vec<u32>,
     has_returned: Vec<bool>,
@@ -140,7 +141,7 @@ impl Search {
                 continue;
             }
             if !self.has_returned[operation] {
-                return Verdict::Linearizable; // The remaining operations need not have happened.
+                return Verdict::Linearizable; // The remaining operations have unknown outcomes, so they need not have happened.
             }
             let Some((call, before)) = done.pop() else { return Verdict::NotLinearizable };
             hash ^= self.zobrist[self.list[call].operation];

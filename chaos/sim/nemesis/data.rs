@@ -47,8 +47,8 @@ impl Nemesis {
         holder.unwrap_or(*self.world.pick(&NODES))
     }
 
-    /// Replaces one worker's disk with an empty one, once in a run: two lost disks can hold the only copies of a
-    /// committed record.
+    /// Replaces one worker's disk with an empty one. This happens at most once in a run, because two lost disks could
+    /// have held the only copies of a committed record.
     fn wipe_disk(&mut self, cluster: &mut Cluster) {
         if cluster.has_lost_a_disk() {
             return;
@@ -58,7 +58,8 @@ impl Nemesis {
         self.schedule_in(200, 9000, Recovery::Start(WORKER + region_id));
     }
 
-    /// Restarts a worker without one symbol in one or both of its scopes, until an operator corrects that.
+    /// Restarts a worker with one symbol left out of one or both of its scopes. A later restart restores the symbol, as
+    /// an operator would.
     fn omit_symbol(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let choices = [vec![warm()], vec![cold()], vec![warm(), cold()]];
@@ -78,8 +79,8 @@ impl Nemesis {
         self.schedule_in(10_000, 40_000, Recovery::Symbols(region_id));
     }
 
-    /// Flips one bit of a table file of which both other regions have an intact copy, so that one copy survives a
-    /// wiped disk as well.
+    /// Flips one bit of a table file. Only a file of which both other regions have an intact copy is chosen, so that
+    /// one copy survives even if a disk is wiped too.
     fn flip_bit(&mut self) {
         let world = self.world.clone();
         let workers: Vec<WorkerHandle> = world.state().workers.values().cloned().collect();

@@ -12,7 +12,8 @@ use cryptorun_raft::MemoryStore;
 pub(super) struct DiskImages {
     node: Option<NodeImage>,
     worker: Option<(u64, SimDisk)>,
-    /// Limits a run to one node restore, because a second could occur before the first has been repaired.
+    /// Whether a node's disk has been restored. A run restores at most one, because a second restore could occur before
+    /// the first node has been repaired.
     is_node_restored: bool,
 }
 
@@ -37,8 +38,8 @@ impl Nemesis {
         }
     }
 
-    /// Takes an image of a node's disk, or restores it once both peers have durably recorded a later state of that
-    /// node. Earlier restores are a documented limitation.
+    /// Takes an image of a node's disk, or restores that image once both peers have durably recorded a later state of
+    /// the node. Restoring it sooner is not tested, because the product documents that case as a limitation.
     fn restore_node(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let nodes = world.state().nodes.clone();
@@ -74,8 +75,8 @@ impl Nemesis {
         self.schedule_in(200, 4000, Recovery::Start(id));
     }
 
-    /// Takes an image of a worker's disk, or restores it. A restored disk counts as lost, and a run loses at most one:
-    /// two disks can hold the only copies of a committed record.
+    /// Takes an image of a worker's disk, or restores that image. A restored disk counts as lost. A run loses at most
+    /// one disk, because two disks could hold the only copies of a committed record.
     fn restore_worker(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         if cluster.has_lost_a_disk() {

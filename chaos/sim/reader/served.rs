@@ -1,4 +1,4 @@
-//! Compares the completeness and age that a worker's read paths report with the venue's own list.
+//! Compares the completeness and age that a worker reports to readers with the venue's own list of trades.
 
 use super::{CandleAggregates, Reader, SourceIds, minute, source_of};
 use crate::cluster::warm;
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(crate) struct ServedCompleteness {
     pub proven_to: Option<WallTime>,
-    /// The open times of the closed minutes that are not complete.
+    /// The start times of the minutes that have ended but that the worker does not report as complete.
     pub incomplete_us: Vec<u64>,
 }
 
@@ -69,8 +69,8 @@ impl Reader {
         Ok(all)
     }
 
-    /// Returns the trades that the venue lists after the start of the last run of `held` ids and before `proven_to`,
-    /// and that are not held.
+    /// Returns the trades that the venue lists but that are missing from `held`. Only trades from the start of the last
+    /// consecutive range of `held` ids up to the time `proven_to` are considered.
     fn missing_trades(&self, source: &Source, held: Option<&IdSet>, proven_to: WallTime) -> IdSet {
         let Some((held, first)) =
             held.and_then(|held| Some((held, held.ranges().next_back()?.first)))
@@ -79,12 +79,13 @@ impl Reader {
         };
         let listed =
             self.world.state().venue.listed(source, (proven_to.0 * 1000).saturating_sub(1));
-        // Trades older than a copy's first one may still be arriving and leave holes, so only its last run of ids is
-        // checked.
+        // Trades older than the first one that the worker received may still be arriving, which leaves holes. Therefore
+        // only the last consecutive range of ids is checked.
         listed.within(&IdSet::span(first, u64::MAX)).without(held)
     }
 
-    /// Checks the longer candles and the factors that are served as complete.
+    /// Checks the values that are derived from one-minute candles and served as complete: candles of longer intervals,
+    /// and factors.
     fn check_derived_values(&self) -> Result<(), Violation> {
         let (shared, everything) = (&self.worker.shared, Selection::everything());
         let (warm, now) =

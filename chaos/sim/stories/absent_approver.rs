@@ -20,15 +20,17 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const MINUTES: u64 = 10;
-/// The minutes within which the loss must be detected: the default detection time plus reaction time.
+/// The number of minutes within which the loss of the region must be detected: the default detection time plus the
+/// controller's reaction time.
 const DETECTION_MINUTES: u64 = 2;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum time between the end of one request and the next request.
 const MAX_REQUEST_GAP: Duration = Duration::from_secs(10);
-/// The delay of the second escalation level in stories. `SLACK` allows for delivery times.
+/// How long a request stays unanswered in a story before it is escalated to the second notification driver. `SLACK`
+/// allows for delivery times.
 const ESCALATION_DELAY: Duration = Duration::from_secs(60);
 const SLACK: Duration = Duration::from_secs(4);
-/// The time allowed from ben's return to the end of the promotion.
+/// The time allowed from the return of the absent approver to the end of the promotion.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(run: &mut Run<'_>) {
@@ -53,8 +55,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
     approve_and_complete(run).await;
 }
 
-/// Approves every waiting request as ana for `span`, and checks that the scope does not move. Once the loss is
-/// `noticed`, a request must always be waiting.
+/// For `span`, approves every waiting request as only one user, and checks that the scope does not move. If `noticed`
+/// is set, the region's loss has already been detected, so a request must always be waiting.
 async fn approve_alone_for(run: &mut Run<'_>, span: Duration, noticed: bool) {
     let end = run.world.now() + span;
     let mut idle = Duration::ZERO;
@@ -101,8 +103,8 @@ async fn check_explanation(run: &mut Run<'_>, region_id: u64) {
     run.count("answers that name the way", 1);
 }
 
-/// Checks that an expired request was sent to the pager, a minute later to the phone, and that its imminent expiry and
-/// its end were notified.
+/// Checks the notifications of an expired request: it was sent to the pager and a minute later to the phone, and users
+/// were notified both shortly before it expired and when it ended.
 fn check_escalation(run: &mut Run<'_>, promotion: &Promotion) {
     let notified = |driver, event| run.notified_at(driver, promotion, event);
     let (pager, phone) = (notified(PAGER, Event::Asked), notified(PHONE, Event::Asked));

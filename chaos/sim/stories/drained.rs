@@ -15,7 +15,8 @@ use std::time::Duration;
 const ROUNDS: u64 = 3;
 /// The requested duration of a drain, which is longer than any round.
 const DRAIN_DURATION_MS: u64 = 3_600_000;
-/// The time allowed for the scope, and then for leadership, to leave the region. Both normally move within seconds.
+/// The time allowed for the scope, and then for leadership, to leave the drained region. Both normally move within
+/// seconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(run: &mut Run<'_>) {
@@ -42,7 +43,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     }
     let moved = run.promotions().len() as u64;
     run.count("switchovers", moved);
-    // The only notifications must be those about the drains' rule changes.
+    // A drain is requested as a rule change. The notifications about those rule changes must be the only ones.
     let calls: Vec<String> =
         run.world.state().delivered.iter().map(|call| call.id.clone()).collect();
     if let Some(call) = calls.iter().find(|id| !id.starts_with("R-")) {

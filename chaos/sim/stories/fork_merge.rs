@@ -22,11 +22,11 @@ use cryptorun_core::wire::ReconcileRequest;
 use std::time::Duration;
 
 const CUT_LABEL: &str = "story_taken_back";
-/// How long only the old holder receives trades if it keeps writing: enough for a whole minute that no other region
-/// has.
+/// For how long only the old holder receives trades, in runs in which it keeps writing while partitioned. This is long
+/// enough for it to have a whole minute that no other region has.
 const LONG_DIVERGENCE_MS: (u64, u64) = (75_000, 130_000);
-/// How long only the old holder receives trades if it stops at its deadline: less than the rest of its lease, because
-/// it would not write later trades.
+/// For how long only the old holder receives trades, in runs in which it stops writing at its lease deadline. This is
+/// less than the rest of its lease, because it would not write later trades.
 const SHORT_DIVERGENCE_MS: (u64, u64) = (1500, 3000);
 /// The maximum time from receiving a trade to writing it.
 const MAX_WRITE_DELAY: Duration = Duration::from_secs(4);
@@ -110,8 +110,8 @@ async fn check_merge(run: &mut Run<'_>) {
     }
 }
 
-/// Merges all forks as ana, and returns the rows' fates and the number of merged trades. Records a violation and
-/// returns `None` on failure.
+/// Merges all forks as the test user ana. Returns what the merge did with the forks' rows, and the number of merged
+/// trades. Records a violation and returns `None` on failure.
 async fn merge_forks(run: &Run<'_>) -> Option<(Fates, u64)> {
     let kept: usize =
         NODES.iter().filter_map(|p| run.worker(*p)).map(|w| w.sink.view().forks.len()).sum();

@@ -14,7 +14,7 @@ use cryptorun_core::machine::Machine;
 use std::time::Duration;
 
 const CUT_LABEL: &str = "story_idle";
-/// Covers the expiry of the old lease and the remaining steps.
+/// The time allowed for the promotion, which covers the expiry of the old lease and the remaining steps.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(run: &mut Run<'_>) {

@@ -1,9 +1,10 @@
-//! Story: the partition of 2018-10-21. The holder's region is cut off for 43 s while its worker keeps ingesting, so the
-//! other regions lack the records that it wrote up to its deadline.
+//! Story: a 43 s network partition, modelled on an incident of 2018-10-21. The holder's region is cut off while its
+//! worker keeps ingesting, so the other regions lack the records that it wrote up to its lease deadline. Those records
+//! are called the tail.
 //!
-//! There are two variants. Without approvals, the scope must stay in its region, and this tail must be replicated
-//! everywhere. If two users move the scope, the tail must leave the chain: it is kept as a fork, counted as a loss, and
-//! not served.
+//! There are two variants. Without approvals, the scope must stay in its region, and the tail must be replicated
+//! everywhere. If two users move the scope, the tail must be removed from the chain: it is kept as a fork, counted as a
+//! loss, and not served.
 
 use super::tail::{Tail, check_all_trades_counted, is_on_chain, wait_for_minute_close};
 use super::{Run, SETTLE_TIMEOUT, awaiting_approval};
@@ -18,8 +19,8 @@ use cryptorun_core::types::time::Millis;
 use std::time::Duration;
 
 const PARTITION_DURATION: Duration = Duration::from_secs(43);
-/// In half of the runs, replication is cut this much earlier, so that the nodes know of records that the other workers
-/// lack.
+/// In half of the runs, replication is cut this long before the partition, so that the nodes know of records that the
+/// other workers lack.
 const EARLY_DATA_CUT_MS: (u64, u64) = (2000, 7000);
 const CUT_LABEL: &str = "story_cut";
 
@@ -78,7 +79,8 @@ async fn start_partition(run: &mut Run<'_>) {
     world.trace(format_args!("{holder} is cut off"));
 }
 
-/// Ends the partition. Returns the old holder's records after `start`, or by default those that no other region has.
+/// Ends the partition. Returns the old holder's records after position `start`. If `start` is `None`, returns the
+/// records that no other region has.
 async fn end_partition(run: &mut Run<'_>, start: Option<Position>) -> Option<Tail> {
     if run.world.has_violation() {
         return None;
@@ -117,8 +119,8 @@ fn check_requests_lapsed(run: &mut Run<'_>) {
     }
 }
 
-/// Waits until every sink has passed the highest end position at the time of the call. Records a violation and returns
-/// `false` on timeout.
+/// Waits until every sink has passed the end position that the most advanced sink had when this function was called.
+/// Records a violation and returns `false` on timeout.
 pub(super) async fn wait_for_catch_up(run: &Run<'_>) -> bool {
     let ends = || NODES.map(|region_id| run.worker(region_id).map_or(0, |w| w.sink.view().end.seq));
     let goal = ends().into_iter().max().unwrap_or(0);
@@ -170,8 +172,8 @@ async fn request_or_approve(run: &mut Run<'_>, to: u64, users_request: bool) {
     run.approve_as_both(region_id, waiting).await;
 }
 
-/// Checks that the old holder's tail is kept in its fork, is reported to the nodes and is on no region's chain, then
-/// checks the recorded loss.
+/// Checks that the records which only the old holder had (`tail`) are kept in its fork, are reported to the nodes and
+/// are on no region's chain. Then checks the loss that the promotion recorded.
 async fn check_fork_and_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     run.count(done.kind.as_str(), 1);
     let Some(old) = run.worker(run.holder) else { return };
@@ -196,8 +198,9 @@ async fn check_fork_and_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     check_recorded_loss(run, done, tail).await;
 }
 
-/// Checks that the promotion records the actual loss, with one audit entry. The estimate that the approvers saw must
-/// cover that loss: reported records by sequence number, and later ones by time.
+/// Checks that the promotion records the actual data loss, with one audit entry. The loss estimate that the approvers
+/// saw must cover the actual loss: by sequence number for records that the holder had reported, and by time for later
+/// records.
 async fn check_recorded_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     let id = done.id;
     let measured = |machine: &Machine| machine.promotions().get(&id).map(|p| p.measured.clone());
@@ -207,7 +210,8 @@ async fn check_recorded_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     }
     let Some(Some(measured)) = run.query_leader(measured) else { return };
     let reported = (measured.lost_records.unwrap_or(0), measured.lost_rows.unwrap_or(0));
-    // One more record may have been in flight when the lease ended. It is kept too, but was never visible.
+    // One more record may have been in flight when the lease ended. That record is kept in the fork too, but was never
+    // visible to readers.
     let (records, rows) = (tail.count(), tail.rows);
     let in_flight = reported.0.saturating_sub(records);
     if reported.0 < records

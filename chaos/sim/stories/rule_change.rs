@@ -77,7 +77,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
     check_promotion(run, id, new).await;
 }
 
-/// Requests the configuration change as root and approves it as ben. Returns whether that succeeded.
+/// Requests the configuration change as the test user root, and approves it as the test user ben. Returns whether that
+/// succeeded.
 async fn change_config(run: &Run<'_>, user_region: u64, new: PolicyChange) -> bool {
     let config =
         run.query_leader(|machine| machine.cluster().map(|cluster| cluster.config.clone()));

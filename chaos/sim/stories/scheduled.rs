@@ -33,7 +33,7 @@ enum Obstacle {
     Paused,
     /// The target's worker is down for up to five minutes.
     TargetDown,
-    /// The target's worker is down for longer than the switchover is attempted.
+    /// The target region's worker stays down until the controller has stopped attempting the scheduled switchover.
     TargetGone,
 }
 
@@ -85,7 +85,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     run.count(obstacle.as_str(), 1);
 }
 
-/// Schedules the switchover as ana and approves it as ben.
+/// Schedules the switchover as the test user ana, and approves it as the test user ben.
 async fn schedule_switchover(
     run: &Run<'_>,
     user_region: u64,

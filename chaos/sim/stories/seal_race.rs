@@ -42,7 +42,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let world = run.world;
     let kind = *world.pick(&[Kind::Switchover, Kind::Failover]);
     let to = *world.pick(&other_regions(run.holder));
-    // A switchover waits for its target to receive the barrier, so only the third region can lag.
+    // A switchover waits until its target region has received all of the holder's records, so only the third region can
+    // lag.
     let third =
         other_regions(run.holder).into_iter().find(|region_id| *region_id != to).unwrap_or(to);
     let lagging = if kind == Kind::Switchover { third } else { *world.pick(&[to, third]) };
@@ -65,7 +66,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
     run.check_ends_done(own, PHASE_TIMEOUT).await;
 }
 
-/// Repeats the request until it is accepted, then approves it as both users while one late record is delivered.
+/// Repeats the promotion request until it is accepted, then approves it as both users while one missing record is
+/// delivered to the lagging sink.
 async fn request_and_approve(run: &mut Run<'_>, setup: &mut RaceSetup) -> Option<PromotionId> {
     let (world, end) = (run.world, run.world.now() + PHASE_TIMEOUT);
     while world.now() < end && !world.has_violation() {
@@ -88,7 +90,8 @@ async fn request_and_approve(run: &mut Run<'_>, setup: &mut RaceSetup) -> Option
     None
 }
 
-/// Delivers late records to the lagging sink until it is sealed, then one more, which it must reject.
+/// Delivers missing records to the lagging sink until it is sealed, then delivers one more record, which the sink must
+/// reject.
 async fn race_with_seal(run: &mut Run<'_>, setup: &mut RaceSetup, own: PromotionId) {
     let (world, end) = (run.world, run.world.now() + PHASE_TIMEOUT);
     while world.now() < end && !world.has_violation() {

@@ -14,20 +14,22 @@ use cryptorun_core::model::promotion::{Outcome, Promotion, State};
 use std::time::Duration;
 
 const CUT_LABEL: &str = "story_silence";
-/// A multiplier that decorrelates seeds, because a batch gives each story seeds at a fixed stride.
+/// A multiplier that scrambles the seed before a variant of the story is derived from it. This is needed because a
+/// batch gives each story evenly spaced seeds.
 const SEED_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
-/// How long replication is cut before the holder is lost: several batches.
+/// How long replication is cut before the holder is lost: long enough for the holder to write several batches.
 const LAG_MS: (u64, u64) = (4000, 9000);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The wait that the `on_silence` policy configures.
+/// How long the `on_silence` policy waits for the absent approver before it accepts a single approval.
 const SILENCE_PERIOD: Duration = Duration::from_secs(600);
-/// Allows for LogTime lagging true time through clock error, and for the wait until the next tick.
+/// A tolerance for the log's clock (LogTime) lagging true time through clock error, and for the wait until the leader's
+/// next `Tick` entry.
 const SLACK: Duration = Duration::from_secs(10);
 /// How long all notification drivers fail.
 const DRIVER_OUTAGE: Duration = Duration::from_secs(180);
 /// The time allowed for a delivery once the drivers work. Retries back off to one minute.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(70);
-/// The time allowed from the end of the wait to the end of the promotion.
+/// The time allowed from the end of `SILENCE_PERIOD` to the end of the promotion.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(run: &mut Run<'_>) {
@@ -101,8 +103,8 @@ async fn move_leadership(run: &Run<'_>) {
     }
 }
 
-/// Checks that the promotion completes, and that it has an `on_silence` audit entry exactly if ana's approval was the
-/// only one.
+/// Checks that the promotion completes, and that it has an `on_silence` audit entry if and only if it had a single
+/// approval, from the test user ana.
 async fn check_completed(run: &mut Run<'_>, request: &Promotion) {
     let id = request.id;
     let is_done = |machine: &Machine| {

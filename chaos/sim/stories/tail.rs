@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time after the end of a minute by which all of its trades must be counted.
+/// The time after the end of a minute by which all of that minute's trades must be counted in its candle.
 const MAX_COUNT_DELAY: Duration = Duration::from_secs(20);
 const MINUTE: Duration = Duration::from_secs(60);
 
