@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 pub const TABLE: &str = "candles";
 
-/// The columns that follow the key columns in both candle tables.
+/// The columns that `candles` and `candles_by_interval` share, after the columns that identify a candle.
 pub(crate) const VALUE_COLUMNS: Columns = &[
     ("open", ColumnType::Decimal),
     ("high", ColumnType::Decimal),
@@ -67,7 +67,7 @@ impl TableCandle {
         self.symbol == other.symbol && self.venue == other.venue
     }
 
-    /// Returns the source's name as used in table versions, such as `kraken:BTC/USD`.
+    /// Returns the candle's venue and symbol as one name, such as `kraken:BTC/USD`, the form used in a table's log.
     pub fn source(&self) -> String {
         format!("{}:{}", self.venue, self.symbol)
     }

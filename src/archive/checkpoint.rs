@@ -136,7 +136,8 @@ pub fn write(
     Ok(file.into_inner()?)
 }
 
-/// Returns whether another release wrote the checkpoint. Its bytes may then differ from ours without being damaged.
+/// Returns whether another cryptorun release wrote the checkpoint. Such a checkpoint may differ from the one that this
+/// release would write without being damaged.
 pub fn is_from_other_release(checkpoint: Bytes) -> bool {
     SerializedFileReader::new(checkpoint).is_ok_and(|file| {
         let writer = file.metadata().file_metadata().created_by();
@@ -144,7 +145,8 @@ pub fn is_from_other_release(checkpoint: Bytes) -> bool {
     })
 }
 
-/// Returns the live data files that a checkpoint lists. Only the fields that the path encodes are filled in.
+/// Returns the table's current data files, as listed in a checkpoint. In each [`DataFile`], only the fields that can be
+/// read from the file's path are filled in.
 ///
 /// Fails if the bytes are not a checkpoint written by cryptorun.
 pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
@@ -167,8 +169,8 @@ pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
     paths.iter().enumerate().map(named).collect()
 }
 
-/// The version of the checkpoint layout. Checkpoints with another layout are rebuilt: older ones have the columns that
-/// their writer knew instead of the schema in the table's log.
+/// The version of the checkpoint format. A checkpoint with another version is rebuilt, because older versions stored
+/// only the columns that the writing release knew, not the schema from the table's log.
 const LAYOUT_VERSION: u64 = 2;
 
 /// Returns the content of `_last_checkpoint`, which lets readers find the checkpoint without listing the log.
@@ -183,7 +185,8 @@ pub fn pointer(version: u64, checkpoint: &[u8], files: usize, removed: usize) ->
     pointer.to_string().into_bytes()
 }
 
-/// Returns the checkpoint's version and hash from `_last_checkpoint`, or `None` if it is invalid or has another layout.
+/// Returns the checkpoint's table version and hash from the content of `_last_checkpoint`, or `None` if the content is
+/// invalid or names another `LAYOUT_VERSION`.
 pub fn parse_pointer(pointer: &[u8]) -> Option<(u64, Hash)> {
     let pointer: serde_json::Value = serde_json::from_slice(pointer).ok()?;
     let tags = &pointer["tags"];
@@ -207,7 +210,7 @@ fn put_column<T: DataType>(
     let to = column.typed::<T>();
     let (max_def_level, repeats) =
         (to.get_descriptor().max_def_level(), to.get_descriptor().max_rep_level());
-    // An empty list is defined down to the parent of the repeated group.
+    // In Parquet, an empty list has the definition level of the repeated group's parent.
     let elements = to.get_descriptor().self_type().is_optional();
     let empty = max_def_level - 1 - i16::from(elements);
     let (mut values, mut defined, mut repeated) = (Vec::new(), Vec::new(), Vec::new());

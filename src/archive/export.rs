@@ -50,7 +50,7 @@ pub trait ExportRow: Sized + 'static {
     fn example() -> Self;
 }
 
-/// Encodes one response. JSON is the object `header` with an added list `rows`.
+/// Encodes the rows of one API response. In JSON, the response is a header object with an added `rows` array.
 pub struct Encoder<R> {
     target: Target,
     pending: Vec<u8>,

@@ -11,11 +11,11 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The look-back of each return, in hours.
+/// The periods, in hours, over which price returns are computed.
 pub const RETURN_HOURS: [u64; 5] = [1, 4, 12, 24, 168];
 /// The number of closed hourly candles that RSI, ATR, VWAP and relative volume are computed from.
 pub const WINDOW_HOURS: u64 = 200;
-/// The period of RSI and ATR.
+/// The number of hourly candles in the smoothing period of the RSI and ATR indicators.
 const PERIOD: usize = 14;
 /// The window of VWAP and of the average volume, in hours.
 const DAY_HOURS: usize = 24;
@@ -24,18 +24,20 @@ const DAY_HOURS: usize = 24;
 pub struct FactorInput<'a> {
     /// The end of the last closed minute.
     pub as_of_us: u64,
-    /// The closed hourly candles of the window, oldest first.
+    /// The closed hourly candles of the last [`WINDOW_HOURS`] hours, oldest first.
     pub hours: &'a [IntervalCandle],
-    /// The last hourly candle before the window, if the window lacks a starting price for some return.
+    /// The last hourly candle before those in `hours`. It is given only if `hours` has no candle old enough to supply
+    /// the starting price of some return.
     pub earlier: Option<&'a IntervalCandle>,
-    /// Sorted one-minute candles that cover each of [`reference_times`] from the start of its hour.
+    /// Sorted one-minute candles. For each of the [`reference_times`], they cover the span from the start of that
+    /// time's hour up to that time.
     pub minutes: &'a [IntervalCandle],
-    /// Returns why a span without candles may be missing trades, or `None` if it is proven empty. The flag tells
-    /// whether an adjacent candle is proven.
+    /// Returns why a time span without candles may be missing trades, or `None` if the span is known to have had no
+    /// trades. The `bool` argument says whether a candle next to the span is known to have all its trades.
     pub gap_doubt: &'a dyn Fn(Range<u64>, bool) -> Option<UnprovenReason>,
 }
 
-/// Returns `as_of_us` and the time at which each return begins.
+/// Returns the times at which prices are compared: `as_of_us`, then the start of each period in [`RETURN_HOURS`].
 pub fn reference_times(as_of_us: u64) -> impl Iterator<Item = u64> {
     [0].into_iter()
         .chain(RETURN_HOURS)
@@ -53,14 +55,15 @@ struct Bar {
     doubt: Option<UnprovenReason>,
 }
 
-/// Collects why factors are null or not proven.
+/// Collects the reasons why factors are null or may be based on incomplete data.
 #[derive(Default)]
 struct Reasons {
     doubts: BTreeMap<UnprovenReason, Vec<&'static str>>,
     too_short: Vec<&'static str>,
 }
 
-/// Returns the factors, or `None` if the source has no known price. The caller fills in the clock-dependent fields.
+/// Computes a source's factors, or returns `None` if the source has no known price. The caller fills in the fields that
+/// depend on the current time.
 pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let references: Vec<_> =
         reference_times(input.as_of_us).map(|at| input.last_before(at)).collect();
@@ -115,8 +118,8 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
 }
 
 impl Reasons {
-    /// Records why a factor is unproven, and returns its value unless that reason makes the value meaningless. `factor`
-    /// is `None` if the history is too short.
+    /// Records why the factor `name` may be based on incomplete data, and returns the factor's value unless that reason
+    /// makes the value meaningless. `factor` holds the value and the reason, or is `None` if the history is too short.
     fn record(
         &mut self,
         name: &'static str,
@@ -142,7 +145,8 @@ impl Reasons {
 }
 
 impl FactorInput<'_> {
-    /// Returns the last candle before the minute `at_us`, and why its close may not be the last price before then.
+    /// Returns the last candle before the minute `at_us`, together with the reason, if any, why that candle's close may
+    /// not be the last traded price before `at_us`.
     fn last_before(&self, at_us: u64) -> Option<(&IntervalCandle, Option<UnprovenReason>)> {
         let hour = Interval::Hour.floor(at_us);
         let minute =
@@ -176,8 +180,9 @@ impl FactorInput<'_> {
     }
 }
 
-/// Returns the reason why an hourly candle is unproven, if that reason also affects its closing price. Withheld or lost
-/// data may include the hour's last minutes, which the check of the following span does not detect.
+/// Takes the reason why an hourly candle may be missing trades, and returns that reason only if it also makes the
+/// closing price unreliable. Withheld or lost data does: it may include the hour's last minutes, which checking the
+/// time after the candle would not detect.
 fn doubt_of_close(hour: Option<UnprovenReason>) -> Option<UnprovenReason> {
     hour.filter(|doubt| *doubt >= UnprovenReason::Withheld)
 }
@@ -196,7 +201,7 @@ fn ratio(part: f64, whole: f64) -> Option<f64> {
 }
 
 fn to_f64(value: i128) -> f64 {
-    // Removing zeros first keeps short decimals exact: 0.1 stays 0.1.
+    // Dividing out trailing zeros as integers first avoids a rounding error in short decimals: 0.1 stays 0.1.
     match value % 1_000_000_000 {
         0 => (value / 1_000_000_000) as f64 / 1e9,
         _ => value as f64 / 1e18,

@@ -85,7 +85,7 @@ pub(crate) type Columns = &'static [(&'static str, ColumnType)];
 pub(crate) struct Layout {
     /// The name of the Parquet schema's root message.
     pub row_name: &'static str,
-    /// The columns, in groups so that tables can share them.
+    /// The table's columns, split into groups so that several tables can reuse a group.
     pub columns: &'static [Columns],
     /// Columns with increasing values, which are delta-encoded.
     pub increasing_columns: &'static [&'static str],

@@ -174,7 +174,8 @@ impl<'a, R: ChunkReader + 'static> InputCursor<'a, R> {
     }
 }
 
-/// Returns the index of the input with the smallest next row, and the end of its rows that precede all other inputs.
+/// Returns the index of the input whose next row sorts first, and the end index of that input's run of rows that can be
+/// output before any row of another input.
 fn next_range<R: ChunkReader>(
     layout: &Layout,
     runs: &[InputCursor<'_, R>],
@@ -389,7 +390,7 @@ impl Values {
             // Byte arrays share the buffer of the page that they were read from, and keep it in memory.
             (Self::Text(to), Self::Text(of)) => to.extend_from_slice(&of[rows]),
             (Self::Decimal(to), Self::Decimal(of)) => to.extend_from_slice(&of[rows]),
-            _ => {} // Files of one table have the same columns.
+            _ => {} // The two columns always have the same type, because all files of a table share a schema.
         }
     }
 }
@@ -418,7 +419,7 @@ mod tests {
         let of =
             |symbol: &str, id: u64| TableTrade { symbol: symbol.parse().unwrap(), ..trade(id) };
         let mut files = vec![Vec::new(); 5];
-        // Spread both long runs and single rows over the files.
+        // Distribute the ids over the files both in long consecutive runs and one at a time.
         for id in 0..GROUP_ROWS as u64 + 9_000 {
             let file = if id % 7 == 0 { id / 7 % 4 } else { id / 10_000 % 4 };
             files[file as usize].push(of("BTC/USD", id));

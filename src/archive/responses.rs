@@ -21,7 +21,7 @@ pub struct DataOrigin {
     pub token: Token,
     /// The position of the last record in the scope that was read.
     pub position: Position,
-    /// The time since `proven_to`.
+    /// How old the data is: the time that has passed since `proven_to`.
     pub staleness: Millis,
     /// Every trade of the selected sources before this time is stored, or is known to be lost.
     #[serde(default)]
@@ -32,7 +32,8 @@ pub struct DataOrigin {
     /// Why the quality is not `proven`; otherwise empty.
     #[serde(default)]
     pub reason: String,
-    /// The first 1000 minutes that are left out because they are damaged or quarantined.
+    /// The minutes whose candles are left out because they are damaged or were written with an untrusted (quarantined)
+    /// clock. At most the first 1000 are listed.
     #[serde(default)]
     pub withheld: Vec<WithheldMinute>,
     /// The venue time up to which the feeds of all sources had been processed.
@@ -78,7 +79,7 @@ pub struct DataCandle {
     pub trades: u64,
     /// Whether the interval is over.
     pub closed: bool,
-    /// Whether the candle's quality is `proven`.
+    /// Whether the candle is known to include every trade, which means that `quality` is `proven`.
     pub complete: bool,
     /// Grows when late trades change the candle.
     pub revision: u32,
@@ -158,7 +159,7 @@ pub struct FactorRow {
     pub vwap: Option<f64>,
     /// The last closed hour's volume, divided by the mean of the 24 hours before it.
     pub relative_volume: Option<f64>,
-    /// Whether the quality is `proven` and the pair is traded.
+    /// Whether the factors are based on complete data (`quality` is `proven`) and the pair is currently traded.
     pub complete: bool,
     /// The worst quality of the inputs, and `unknown` if `as_of` is old. Absent in responses of workers before 0.4.0.
     #[serde(default)]
@@ -166,10 +167,11 @@ pub struct FactorRow {
     /// Why factors are null or not proven, such as `not recorded: return_24h, rsi`. Parts are separated by `; `.
     #[serde(default)]
     pub reason: String,
-    /// The time since the source was last proven.
+    /// How long ago the time is up to which the source's trades are known to be complete.
     #[serde(default)]
     pub staleness: Millis,
-    /// `trading`; `halted` if the venue has suspended or delisted the pair; `unfollowed` if the scope no longer has it.
+    /// The pair's status: `trading`; `halted` if the venue has suspended or delisted the pair; or `unfollowed` if the
+    /// pair was removed from the scope.
     #[serde(default)]
     pub status: String,
 }
@@ -206,7 +208,7 @@ pub struct ImportStatus {
     pub reverted_by: Option<String>,
 }
 
-/// `POST /v1/cold/imports/finish` and `/revert`: one bounded step of the work.
+/// The response of `POST /v1/cold/imports/finish` and `/revert`. Each request does a limited part of the work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImportProgress {

@@ -27,7 +27,7 @@ const SYMBOL: usize = 1;
 pub struct Selection {
     pub venues: BTreeSet<String>,
     pub symbols: BTreeSet<Symbol>,
-    /// In microseconds since 1970.
+    /// The selected time range, in microseconds since 1970.
     pub times: Range<u64>,
 }
 
@@ -60,7 +60,7 @@ impl Selection {
         })
     }
 
-    /// Returns the same sources for other times.
+    /// Returns a copy of this selection with its time range replaced by `times`.
     pub fn during(&self, times: Range<u64>) -> Self {
         Self { times, ..self.clone() }
     }

@@ -68,8 +68,8 @@ pub fn schema(table: &str) -> String {
     schema_string(&current_fields(table))
 }
 
-/// Returns the logged schema `known` updated with this release's columns, or `None` if nothing changes. Columns that
-/// this release does not know are kept.
+/// Adds this release's columns to `known`, the schema in the table's log. Returns the updated schema, or `None` if
+/// nothing changes. Columns that this release does not know are kept.
 pub fn evolve(table: &str, known: &str) -> Option<String> {
     let logged: Value = serde_json::from_str(known).unwrap_or_default();
     let logged = logged["fields"].as_array().cloned().unwrap_or_default();

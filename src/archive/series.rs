@@ -20,7 +20,8 @@ pub fn begin(interval: Interval, minute: &TableCandle) -> TableCandle {
     }
 }
 
-/// Adds the next one-minute candle to `sum`. The revision grows with every minute that is new or revised.
+/// Adds the next one-minute candle to the longer candle `sum`. The revision of `sum` increases with every minute that
+/// is new or revised.
 pub fn add(sum: &mut TableCandle, minute: &TableCandle) {
     sum.high = sum.high.max(minute.high);
     sum.low = sum.low.min(minute.low);
@@ -57,7 +58,7 @@ pub fn keep_latest(candles: &mut Vec<TableCandle>) {
 /// Aggregates the trades of one minute into a candle. Trades may be added in any order.
 pub struct MinuteSum {
     candle: TableCandle,
-    /// The ids and times of the opening and the closing trade.
+    /// The id and time of the opening trade; `last` has those of the closing trade.
     first: (u64, u64),
     last: (u64, u64),
     /// The part of the quote volume below 10^-18, in units of 10^-36.
@@ -87,7 +88,8 @@ impl MinuteSum {
     }
 
     pub fn add(&mut self, trade: &TableTrade) {
-        // Ids give the venue's order. Times are compared only between a venue id and a synthetic id.
+        // Trades are ordered by id. Times are compared only if one trade has a venue id and the other a synthetic id,
+        // which is derived from its time.
         let precedes = |a: (u64, u64), b: (u64, u64)| {
             if is_synthetic_id(a.0) == is_synthetic_id(b.0) { a.0 < b.0 } else { a.1 < b.1 }
         };
@@ -118,7 +120,8 @@ impl MinuteSum {
         Some((self.first.0, self.last.0)).filter(|(first, last)| !is_synthetic_id(*first.max(last)))
     }
 
-    /// Returns the candle. It is complete if its ids are consecutive and the ids just before and after them are stored.
+    /// Returns the finished candle. The candle is marked complete if its trade ids are consecutive and `is_stored` is
+    /// true for the ids just before and just after them.
     pub fn finish(self, is_stored: impl Fn(u64) -> bool) -> TableCandle {
         let (first, last) = (self.first.0, self.last.0);
         let complete = !is_synthetic_id(first.max(last))
@@ -154,7 +157,8 @@ mod tests {
             [minute.open, minute.high, minute.low, minute.close],
             [0, 1, 2, 2].map(|n| rows[n].price)
         );
-        // The two halves of 5 × 10^-18 add up.
+        // The trades' remainders below 10^-18 must be summed, not truncated one by one, to give the final 5 in the
+        // quote volume.
         assert_eq!((minute.quote_volume, minute.volume), (1_810_955 * ONE / 10 + 5, 4 * ONE));
         assert!(minute.complete && !MinuteSum::new(&rows[0]).finish(|id| id == 6).complete);
 

@@ -35,7 +35,7 @@ pub struct TableTrade {
     pub venue: Cow<'static, str>,
     pub symbol: Symbol,
     pub id: u64,
-    /// Microseconds since 1970.
+    /// The time of the trade, in microseconds since 1970.
     pub at_us: u64,
     /// The price in units of 10^-18. `quantity` has the same unit.
     pub price: i128,
@@ -44,7 +44,7 @@ pub struct TableTrade {
 }
 
 impl TableTrade {
-    /// Returns the source's name as used in table versions, such as `kraken:BTC/USD`.
+    /// Returns the trade's venue and symbol as one name, such as `kraken:BTC/USD`, the form used in a table's log.
     pub fn source(&self) -> String {
         format!("{}:{}", self.venue, self.symbol)
     }
@@ -71,7 +71,7 @@ pub fn venue_name(name: &str) -> Cow<'static, str> {
 pub enum Taker {
     Buy = 0,
     Sell = 1,
-    /// Occurs only in imported history.
+    /// The taker's side is not known, which happens only for imported trades.
     Unknown = 2,
 }
 

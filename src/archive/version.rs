@@ -19,9 +19,11 @@ use std::collections::BTreeMap;
 
 const DAY_S: u64 = 24 * 60 * 60;
 
-/// Id ranges that identify a table's rows, keyed by source such as `kraken:BTC/USD`: trade ids, seconds of quotes, or
-/// minutes of candles. For candles, the numbers of the warm log's records that supplied them are also kept, keyed by
-/// token.
+/// Ranges of the numbers that identify a table's rows, keyed by source, such as `kraken:BTC/USD`. The numbers are trade
+/// ids for trades, seconds for quotes, and minutes for candles.
+///
+/// For candles, the map also has one key per fencing token, with the sequence numbers of the warm log records that the
+/// candles came from.
 pub type Ids = BTreeMap<String, Vec<IdSpan>>;
 
 /// One commit to a table.
@@ -32,12 +34,14 @@ pub struct Version {
     /// The commit time, which is later than that of the previous version.
     pub at: WallTime,
     pub token: Token,
-    /// The head hash of the table's log before this version.
+    /// The hash of all entries in the table's log before this version.
     pub previous: Hash,
-    /// Present in the first version and in every version that changes the table's metadata.
+    /// The table's properties. They are present in the first version and in every version that changes the table's
+    /// metadata.
     pub settings: Option<TableSettings>,
-    /// The added files. They hold new rows, or the rows of the `replaced` files if there are any. Files that are
-    /// replaced by nothing are lost, unless `notes.corrects` is set.
+    /// The files that this version adds. They hold the rows of the `replaced` files if there are any, and new rows
+    /// otherwise. A version that has `replaced` files but adds none records the loss of those files, unless
+    /// `notes.corrects` is set.
     pub files: Vec<DataFile>,
     pub replaced: Vec<DataFile>,
     /// The ids of the rows in the added files.
@@ -66,7 +70,8 @@ pub struct VersionNotes {
     /// By source, the minutes since 1970 whose candles must be rebuilt from imported trades.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stale: Ids,
-    /// By source, the minutes whose candles were rebuilt in the same log record, and so are no longer stale.
+    /// By source, the minutes whose candles were rebuilt from imported trades in the same log record as this version,
+    /// and so need no further rebuild.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rebuilt: Ids,
 }
@@ -138,7 +143,8 @@ impl TableSettings {
     }
 }
 
-/// Names the columns that have statistics. Without it, `deltalake` finds no rows when it filters by another column.
+/// The table property that names the columns with statistics. Without this property, the `deltalake` library finds no
+/// rows when it filters by any other column.
 const STATS_COLUMNS: &str = "delta.dataSkippingStatsColumns";
 
 /// Returns whether a log entry has table metadata with all the properties that this release writes.
@@ -150,7 +156,8 @@ pub fn has_current_settings(entry: &[u8]) -> bool {
 }
 
 pub(crate) const PARTITIONED_BY: &str = "date";
-/// Other Delta Lake clients can read the tables, but the custom feature `cryptorun` keeps them from writing.
+/// The Delta Lake features that a writer must support. No other client supports the custom feature `cryptorun`, so
+/// other clients can read the tables but not write to them.
 pub(crate) const WRITER_FEATURES: [&str; 2] = ["inCommitTimestamp", "cryptorun"];
 pub(crate) const READER_VERSION: i32 = 1;
 pub(crate) const WRITER_VERSION: i32 = 7;
@@ -290,7 +297,7 @@ struct FileInfo {
     path: String,
     partition_values: BTreeMap<String, String>,
     size: u64,
-    /// JSON encoded in a string, as the Delta Lake protocol requires.
+    /// The file's statistics, as JSON encoded in a string, which the Delta Lake protocol requires.
     stats: String,
     tags: BTreeMap<String, String>,
 }
@@ -301,7 +308,7 @@ struct Stats {
     num_records: u64,
     min_values: Bounds,
     max_values: Bounds,
-    /// Trino ignores the bounds of a column that has no null count.
+    /// The number of nulls in each column. Without it, the Trino query engine ignores the column's minimum and maximum.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     null_count: BTreeMap<String, u64>,
 }
@@ -315,7 +322,8 @@ struct Bounds {
 }
 
 impl Version {
-    /// Returns the log's head hash after this version. `entry` is the version's encoded log entry.
+    /// Returns the hash of the table's log up to and including this version. `entry` is this version's encoded log
+    /// entry.
     pub fn head(&self, entry: &[u8]) -> Hash {
         Chain::Manifest.append(Position { seq: self.number, hash: self.previous }, entry).hash
     }

@@ -93,7 +93,8 @@ pub fn api(api: WorkerApi) -> Router {
     routes::router(&api).merge(health).fallback(no_route).with_state(api)
 }
 
-/// Responds with 404 and points to the admin API, for which unknown paths are usually meant.
+/// Responds with 404 and refers the caller to the control nodes' admin API, because a request for an unknown path was
+/// usually meant for that API.
 async fn no_route(State(api): State<WorkerApi>, uri: Uri) -> ErrorResponse {
     let text = format!(
         "no route {}: this is the worker of {}; the admin API is served by the nodes, by default on port 7400",
@@ -132,7 +133,8 @@ impl WorkerApi {
         Self { worker, tls, factor_tasks: Arc::default() }
     }
 
-    /// Returns a scope's handle if the peer may read the scope and residency allows its rows in the peer's region.
+    /// Returns a scope's handle if the caller may read the scope and the data residency rules allow the scope's rows to
+    /// be sent to the caller's region.
     fn scope_for_rows(
         &self,
         peer: &Peer,
@@ -162,7 +164,8 @@ impl WorkerApi {
         self.access.check_read(&peer.id, Some(scope)).is_ok()
     }
 
-    /// Checks that the peer may read a tier. Grants apply to whole tiers, so any group name will do.
+    /// Checks that the caller may read a tier. Permissions apply to whole tiers, so checking any one scope of the tier
+    /// is enough.
     fn check_tier(&self, peer: &Peer, tier: Tier) -> ApiResult<()> {
         Ok(self.access.check_read(&peer.id, Some(&ScopeId::new(tier, "global")))?)
     }

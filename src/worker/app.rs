@@ -1,4 +1,4 @@
-//! The worker program: settings, assembly, reports, metrics and backups.
+//! The worker program: its settings, the wiring of its components, its status reports, metrics and backups.
 
 pub mod assembly;
 pub mod assignment;

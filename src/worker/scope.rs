@@ -45,10 +45,10 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Delay before a failed write is retried. Each attempt reloads the tier's state.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A replica that lags its source by at most this many records counts as caught up.
+/// A replica counts as caught up if it is at most this many records behind the region that it replicates from.
 const CAUGHT_UP_LAG_MAX: u64 = 1;
 
-/// The state that a worker reports for a scope, in addition to the sink's view.
+/// The state that a worker reports for a scope, in addition to the state of the scope's sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScopeWorkerStatus {
     pub role: Role,
@@ -59,11 +59,11 @@ pub struct ScopeWorkerStatus {
     pub barrier: Option<Position>,
     /// The holder's token, and its deadline for writing the next batch.
     pub write_deadline: Option<(Token, BootTime)>,
-    /// Lag behind the last source that responded.
+    /// How many records this replica is behind the region that last responded to it.
     pub records_behind: u64,
     /// The result of the last order to merge forks.
     pub last_merge: Option<ReconcileResult>,
-    /// The number of rows written while this region's clock was quarantined.
+    /// The number of rows that were written while the cluster distrusted (quarantined) this region's clock.
     pub misdated_rows: u64,
     /// When the holder's writes started to fail, and the latest error.
     pub write_failure: Option<(BootTime, String)>,
@@ -92,8 +92,9 @@ impl ScopeContext {
         set_rev(&self.status, rev);
     }
 
-    /// Seals the local sink if requested, then hands over the lease. Returns `None`, without handing over, if the lease
-    /// is not held or the chain does not end with the expected barrier.
+    /// Seals the local sink if `over` asks for it, then hands the lease over to the next holder. Returns `None`,
+    /// without handing over, if the lease is not held or the log does not end with the expected barrier, the holder's
+    /// final record.
     pub async fn hand_over(&self, over: &HandOver) -> Option<ReleaseOutcome> {
         let HandOver { promotion, token, end, seal } = *over;
         let sealed = if let Some(above) = seal { self.seal(above).await } else { false };
@@ -110,7 +111,8 @@ impl ScopeContext {
             report.await;
             return None;
         }
-        // Send the handover first, so that the lease is already released when the leader learns of the last seal.
+        // Send the handover before the status report, so that the lease is already released when the cluster's leader
+        // learns that the last sink is sealed.
         let handover = self.client.hand_over(self.sink.scope(), promotion, token, end);
         Some(tokio::join!(handover, report).0)
     }
@@ -133,9 +135,11 @@ pub struct ScopeWorker<T> {
     context: ScopeContext,
     tier: T,
     follower: Follower,
-    /// Set when records are cut from the chain, and cleared once the replica has caught up.
+    /// Set when records of an older epoch are removed from the end of the log, and cleared once the replica has caught
+    /// up again.
     rejoining: bool,
-    /// The error from acknowledging the epochs, for which the sink is marked as degraded.
+    /// The error from applying the cluster's committed epochs to the sink, if that failed. The sink is marked as
+    /// degraded with this error.
     acknowledge_error: Option<String>,
 }
 
@@ -148,7 +152,8 @@ impl<T: TierWriter> ScopeWorker<T> {
 
     #[boxed]
     pub async fn run(mut self, stop: CancellationToken) {
-        // Resume isolated writing if the previous process stopped without ending it.
+        // If the previous process stopped while it was cut off from the cluster and writing without a lease, continue
+        // in that mode.
         if self.context.sink.is_isolated().await {
             self.tier.run_isolated(&self.context, &stop).await;
         }
@@ -198,7 +203,8 @@ impl<T: TierWriter> ScopeWorker<T> {
                     self.context.session.renew_now();
                 }
             }
-            // The sink is sealed under a token above the last grant. The directive determines the next action.
+            // The sink is sealed under a token that is higher than the last granted one. This needs no handling here:
+            // the directive says what to do next.
             Err(SinkError::Fenced { .. }) => {}
             Err(error) => {
                 tracing::error!(scope = %directive.scope, %error, "epochs not acknowledged");
@@ -253,8 +259,8 @@ impl<T: TierWriter> ScopeWorker<T> {
         }
     }
 
-    /// Returns whether to continue in isolation: the policy allows forks, the last record has `token`, and the worker
-    /// is cut off from the cluster.
+    /// Returns whether to keep writing without a lease. That requires that the scope's policy allows forks, that the
+    /// last record was written under `token`, and that the worker is cut off from the cluster.
     fn should_write_isolated(&self, directive: &Directive, token: Token) -> bool {
         let wrote = self.context.sink.view().last.is_some_and(|last| last.token == token);
         let may = directive.partition_writes == PartitionWrites::Fork;
@@ -272,7 +278,8 @@ impl<T: TierWriter> ScopeWorker<T> {
         let view = self.context.sink.view();
         let continues_epoch = view.last.is_some_and(|last| last.token == token);
         if !continues_epoch && view.end != start {
-            // The grant assumes a chain that ends at `start`. Fetch any missing records from other regions first.
+            // The lease was granted for a log that ends at `start`, so first fetch any missing records from other
+            // regions.
             return self.follow(directive, None, token, changed).await;
         }
         // Bring the store up to date first, or the tier would write the newest records' rows again.
@@ -291,8 +298,9 @@ impl<T: TierWriter> ScopeWorker<T> {
             self.record_write_failure(why);
             drop(tokio::time::timeout(WRITE_RETRY_DELAY, changed).await);
         }
-        // After a new directive, leave the renewal to the next action, so that it reports the result, especially a
-        // seal. A renewal already in flight would delay that report by a round trip and a commit.
+        // Renew the session now to report the new state, unless the directive changed. In that case the next action
+        // renews it and reports its own result, such as a sealed sink. A renewal already in flight would delay that
+        // report by a round trip and a Raft commit.
         if end != EpochEnd::DirectiveChanged {
             self.context.session.renew_now();
         }
@@ -362,7 +370,8 @@ impl<T: TierWriter> ScopeWorker<T> {
                     tokio::select! {
                         step = &mut step => break step,
                         input = next_input(&mut self.tier) => {
-                            // An unreadable event log stops the worker through another task.
+                            // The error is not handled here, because another task stops the worker if the event log is
+                            // unreadable.
                             match input {
                                 Ok(input) => drop(process_input(&mut self.tier, input).await),
                                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
@@ -386,7 +395,8 @@ impl<T: TierWriter> ScopeWorker<T> {
             FollowStep::Applied { crosses_epoch, .. } => {
                 let was = self.context.status.borrow().role;
                 let now = self.context.session.cluster_time();
-                // A record fetched while catching up does not measure the link's latency.
+                // Measure the delivery latency only when caught up, because the age of a record from a backlog says
+                // nothing about the link.
                 let delivery =
                     view.last.filter(|_| was == Role::Replica).map(|it| now.since(it.sealed_at));
                 self.context.status.send_modify(|status| status.delivery_latency = delivery);

@@ -16,9 +16,9 @@ use cryptorun_core::types::symbol::Symbol;
 pub struct IntervalCandle {
     pub interval: Interval,
     pub candle: TableCandle,
-    /// False while the candle still accepts on-time trades.
+    /// Whether the candle's interval is over, so that only late trades can still change the candle.
     pub closed: bool,
-    /// Why the candle is not proven; `None` exactly if `candle.complete` is true.
+    /// Why the candle may be missing trades; `None` exactly if `candle.complete` is true.
     pub doubt: Option<UnprovenReason>,
 }
 

@@ -13,7 +13,7 @@ pub struct TimeWriter {
 }
 
 impl TimeWriter {
-    /// Writes a time. It always has six decimals, because some CSV readers infer the format from the first row.
+    /// Writes a time, always with six decimals, because some CSV readers infer the format from the first row.
     fn write(&mut self, out: &mut Vec<u8>, at_us: u64) {
         self.day.take_if(|(day, _)| *day != at_us / DAY_US);
         let (_, date) =

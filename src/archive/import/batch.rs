@@ -21,12 +21,13 @@ pub const ROWS_MAX: usize = 100_000;
 /// The maximum size of an encoded batch.
 pub const BYTES_MAX: usize = 8 << 20;
 
-/// How far a row's time may be ahead of the clock.
+/// How far in the future an imported row's time may be before the row is rejected.
 pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
 
 const LAYOUT_VERSION: u8 = 1;
 const ROW_BYTES: usize = 8 + 8 + 16 + 16 + 1;
-/// The lowest synthetic id; venue ids are below it. Synthetic ids are negative in the table's signed column.
+/// The lowest synthetic id, which is an id derived from the time of a trade that has no venue id. All venue ids are
+/// lower. Synthetic ids are negative in the table's signed column.
 const SYNTHETIC_ID_MIN: u64 = 1 << 63;
 /// The number of low bits of a synthetic id that distinguish rows of the same microsecond.
 const SEQUENCE_BITS: u32 = 11;
@@ -66,7 +67,7 @@ pub fn parse_import_id(text: &str) -> Result<String, InvalidOption> {
 pub struct Group {
     pub venue: VenueName,
     pub symbol: Symbol,
-    /// Ranges that contain the rows' synthetic ids; empty if the rows have venue ids.
+    /// The id ranges that contain the rows' time-derived (synthetic) ids; empty if the rows have venue ids.
     pub covers: Vec<IdSpan>,
     pub trades: Vec<TableTrade>,
 }

@@ -12,18 +12,21 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND_US: u64 = 1_000_000;
-/// How far a file's rows may be out of order; recorders write them as they arrive.
+/// How far out of time order a file's rows may be. Programs that record trades write them in order of arrival.
 const REORDER_WINDOW_US: u64 = 60 * SECOND_US;
 /// The maximum number of rows that are buffered for reordering.
 const BUFFERED_ROWS_MAX: usize = 10 * ROWS_MAX;
 /// The maximum number of days per batch. Each day becomes a file, and live trades wait while they are written.
 const BATCH_DAYS_MAX: usize = 200;
 const DAY_US: u64 = 24 * 60 * 60 * SECOND_US;
-/// The maximum number of runs of consecutive ids, because a table version lists every run.
+/// The maximum number of ranges of consecutive trade ids. It is limited because the table's log entry lists every
+/// range.
 const ID_RUNS_MAX: usize = 2_000;
-/// The maximum number of groups per batch, so that their headers fit within the batch size limit.
+/// The maximum number of [`Group`]s (the rows of one source) per batch, so that their headers fit within the batch size
+/// limit.
 const GROUPS_MAX: usize = 10_000;
-/// A recorder may write a trade a few times, but a large batch that averages more copies than this is rejected.
+/// A file may repeat a trade a few times, but a large batch with more than this many copies per trade on average is
+/// rejected.
 const COPIES_PER_TRADE_MAX: usize = 1_000;
 
 type SourceKey = (Cow<'static, str>, Symbol);
@@ -62,11 +65,12 @@ pub struct OrderDetector {
     first_violations: [Option<u64>; 2],
 }
 
-/// The time range and row density of one source so far.
+/// The time range of one source's rows read so far, and how closely those rows are spaced.
 struct SourceTimes {
     oldest_us: u64,
     newest_us: u64,
-    /// For each of [`DENSITY_LIMITS`], a time and the number of consecutive rows near it.
+    /// For each entry of [`DENSITY_LIMITS`], a reference time and the number of consecutive rows within that entry's
+    /// time span of the reference time.
     densities: [(u64, usize); 2],
 }
 
@@ -108,7 +112,8 @@ impl OrderDetector {
     }
 }
 
-/// Detects an id that the files of one import use for trades of different times, as when ids restart each day.
+/// The ranges of consecutive trade ids in an import, by source. They reveal an id that is used for trades at different
+/// times, as happens when ids restart each day.
 #[derive(Default)]
 pub struct IdRuns(BTreeMap<String, Vec<IdRun>>);
 
@@ -164,7 +169,7 @@ pub struct Collector {
     rows: usize,
     /// The number of buffered rows at which batches are produced.
     flush_threshold: usize,
-    /// By source, the rows that were dropped because an equal row with the same id preceded them.
+    /// For each source, the number of rows that were dropped as exact repeats of an earlier row with the same id.
     pub repeated: BTreeMap<String, u64>,
 }
 
@@ -172,7 +177,7 @@ pub struct Collector {
 struct SourceBuffer {
     /// The buffered trades, in file order.
     trades: Vec<TableTrade>,
-    /// The second, since 1970, of the last row that was sent.
+    /// The time of the last row that was put into a batch, in seconds since 1970.
     last_sent_second: Option<u64>,
 }
 
@@ -315,7 +320,8 @@ fn sort_and_deduplicate(
 }
 
 impl SourceBuffer {
-    /// Removes and returns the rows of the seconds that can receive no more rows, oldest first, with synthetic ids.
+    /// Removes and returns the rows of every second for which the file can have no further rows. The rows are returned
+    /// oldest first, each with a synthetic id derived from its time.
     fn take_ready(&mut self, order: RowOrder, is_end: bool) -> Vec<TableTrade> {
         // Reverse first, so that the stable sort leaves rows with equal times in chronological order.
         if order == RowOrder::NewestFirst {

@@ -46,7 +46,8 @@ impl ParquetRows {
         self.flat_columns.iter().map(|leaf| schema.column(*leaf).name().to_owned()).collect()
     }
 
-    /// Returns the first block of rows, with all columns. Call [`Self::select_columns`] afterwards to rewind.
+    /// Returns the first block of rows, with all columns. Call [`Self::select_columns`] afterwards to return to the
+    /// first row.
     pub fn sample(&mut self) -> Result<Vec<Vec<String>>, ImportError> {
         self.read_block()?;
         let rows = self.block.first().map_or(0, Vec::len);
@@ -180,7 +181,7 @@ fn format_bytes(descriptor: &ColumnDescriptor, value: &[u8]) -> String {
     let mut wide = [sign; 16];
     match wide.len().checked_sub(value.len()) {
         Some(at) => wide[at..].copy_from_slice(value),
-        None => return "too many digits".to_owned(), // This text fails to parse as a number.
+        None => return "too many digits".to_owned(), // The row is then rejected, because this text is not a number.
     }
     format_decimal(i128::from_be_bytes(wide), descriptor.type_scale())
 }

@@ -131,7 +131,7 @@ impl FromStr for SidePerspective {
     }
 }
 
-/// The zero-based column index of each role.
+/// Maps each trade field ([`ColumnRole`]) to the zero-based index of the file's column that holds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
     pub indexes: BTreeMap<ColumnRole, usize>,
@@ -194,9 +194,9 @@ impl Columns {
         let width = first.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
         let is_boolean = |cell: &String| matches!(normalize_name(cell).as_str(), "true" | "false");
         let (indexes, has_individual_fills) = match (width, first.iter().position(is_boolean)) {
-            // Kraken's downloads, and those of Bitcoincharts.
+            // This is the column order of the headerless files from Kraken and Bitcoincharts.
             (3, None) => (&[(Time, 0), (Price, 1), (Quantity, 2)][..], false),
-            // Binance's `trades`, then its `aggTrades`.
+            // This arm matches Binance's `trades` files, and the next arm matches its `aggTrades` files.
             (6..=7, Some(5)) => {
                 (&[(Id, 0), (Price, 1), (Quantity, 2), (Time, 4), (BuyerMaker, 5)][..], true)
             }

@@ -10,14 +10,16 @@ use cryptorun_core::wire::{IdSpan, ImportedRows};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND_US: u64 = 1_000_000;
-/// Stored trades up to this far from a batch's times must be offered to [`NearbyTrades`].
+/// The caller must pass to [`NearbyTrades`] every stored trade within this margin around a batch's time range.
 pub const MARGIN_US: u64 = 60 * SECOND_US;
-/// The time between two stored trades without venue ids counts as already imported if it is shorter than this.
+/// If two stored trades without venue ids are less than this far apart, the time between them counts as already
+/// imported.
 const COVERAGE_GAP_US: u64 = 3_600 * SECOND_US;
 /// Trades whose ids differ by at most this much may have slightly out-of-order times without being a conflict.
 const JITTER_IDS: u64 = 1_000;
 
-/// The table writer's knowledge of a source's ids.
+/// Describes the trades that the table already has for one source: which ids are stored, and from when the live feed
+/// supplies trades.
 pub struct TableIds<'a> {
     pub is_stored: &'a dyn Fn(u64) -> bool,
     /// Returns whether the current import stored the id.
@@ -29,7 +31,7 @@ pub struct TableIds<'a> {
 pub struct ImportComparison {
     /// The rows to store, sorted by id.
     pub new: Vec<TableTrade>,
-    /// Ranges that contain the new ids and no stored id.
+    /// Id ranges that contain the ids of the `new` rows and no id that is already stored.
     pub ids: Vec<IdSpan>,
     pub counts: ImportedRows,
     /// Describes the first conflicting row.
@@ -43,11 +45,13 @@ enum RowClass {
     Conflicting(String),
 }
 
-/// Keeps the stored trades that a comparison needs: those within a second of a row, and each row's neighbours.
+/// Selects the stored trades that imported rows must be compared with: those within a second of a row, and the nearest
+/// stored trade before and after each row.
 pub struct NearbyTrades {
     times: Vec<u64>,
     kept: Vec<TableTrade>,
-    /// The last trade offered, if it was not kept. `place` is its position among `times`.
+    /// The last trade passed to `offer`, if that trade was not kept. `place` is the index at which that trade's time
+    /// would be inserted into `row_times_us`.
     previous: Option<TableTrade>,
     place: Option<usize>,
 }
@@ -59,7 +63,7 @@ impl NearbyTrades {
         Self { times, kept: Vec::new(), previous: None, place: None }
     }
 
-    /// Offers the next stored trade, in file order.
+    /// Examines the next stored trade, in file order, and keeps the trade if the comparison needs it.
     pub fn offer(&mut self, stored: TableTrade) {
         let place = self.times.partition_point(|at| *at < stored.at_us);
         let around = &self.times[place.saturating_sub(1)..self.times.len().min(place + 1)];
@@ -91,7 +95,8 @@ struct StoredTrades {
     with_venue_ids: Vec<TableTrade>,
     with_synthetic_ids: Vec<TableTrade>,
     venue_ids_by_time: Vec<(u64, u64)>,
-    /// Trades that no row has matched, by time, price and quantity, with their takers and ids.
+    /// The stored trades that no imported row has matched yet. The key is time, price and quantity; the value lists
+    /// each trade's taker side and id.
     unmatched: BTreeMap<(u64, i128, i128), Vec<(Taker, u64)>>,
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 const SEPARATORS: [u8; 4] = *b"\t;|,";
 /// The number of records that are examined at the start of a file.
 const SAMPLE_RECORDS: usize = 1_000;
-/// A trade has a time, a price and a quantity.
+/// The fewest columns that a file can have, because a trade needs a time, a price and a quantity.
 const COLUMNS_MIN: usize = 3;
 
 pub(super) struct Dialect {
@@ -41,7 +41,8 @@ impl Dialect {
             let Some(begins) = begins else { continue };
             let is_named = !records[begins].iter().any(|cell| is_value(cell));
             let names = is_named.then(|| records[begins].clone());
-            // In concatenated files, rows may precede the header. They are read or rejected, never skipped.
+            // In concatenated files, data rows may precede the header. Such rows must be imported or rejected, never
+            // skipped.
             let is_row = |cells: &Vec<String>| {
                 cells.iter().filter(|cell| is_value(cell)).count() >= COLUMNS_MIN
             };
@@ -69,7 +70,8 @@ pub(super) fn reader(separator: u8, text: &[u8]) -> ReaderBuilder {
     let mut builder = ReaderBuilder::new();
     builder.buffer_capacity(64 << 10).has_headers(false).flexible(true).delimiter(separator);
     if text.contains(&b'\n') {
-        // Otherwise line numbers lag behind in CRLF files. The `\r` is trimmed from the last cell as white space.
+        // With the default terminator, the reader reports line numbers that are too low in CRLF files. The leftover
+        // `\r` is trimmed from the last cell as white space.
         builder.terminator(Terminator::Any(b'\n'));
     }
     builder

@@ -14,9 +14,9 @@ use zip::ZipArchive;
 #[derive(Clone, Debug)]
 pub struct ImportFile {
     path: PathBuf,
-    /// Keeps the temporary copy of a pipe from being deleted.
+    /// If the input was a pipe, this handle keeps the temporary file with its contents from being deleted.
     _copy: Option<Arc<TempPath>>,
-    /// The member's index, if the file is a zip archive.
+    /// The index of this file within its zip archive; `None` if the file is not in an archive.
     entry: Option<usize>,
     /// The name shown to users: the path as given, followed by the path inside the archive.
     pub name: String,
@@ -87,7 +87,8 @@ pub fn is_by_pair(parts: &[ImportFile], options: &ImportOptions) -> bool {
 }
 
 impl ImportFile {
-    /// Checks a member that has no pair column: its path in the archive must not contradict the pair of `--source`.
+    /// Checks a zip archive member that has no column for the trading pair: the member's path must not name a pair
+    /// other than the one given with `--source`.
     pub fn check_pair(&self, options: &ImportOptions, is_by_pair: bool) -> Result<(), ImportError> {
         let (Some(member), Some(venue), Some(given)) =
             (&self.member, &options.venue, &options.symbol)
@@ -104,8 +105,8 @@ impl ImportFile {
         if is_by_pair { Err(ImportError::file(reason)) } else { Ok(()) }
     }
 
-    /// Opens and decompresses the table, and passes it to `act`. Progress in a text file or archive is added to
-    /// `bytes_read`.
+    /// Opens and decompresses the file, and passes its contents to `act`. For a text file or an archive, the bytes read
+    /// are added to `bytes_read` to show progress.
     pub fn read<T>(
         &self,
         bytes_read: &AtomicU64,

@@ -9,14 +9,15 @@ const COMMON_QUOTES: [&str; 16] = [
     "USD", "USDT", "USDC", "USDG", "USDQ", "PYUSD", "EUR", "EURC", "GBP", "CAD", "AUD", "CHF",
     "JPY", "BTC", "XBT", "ETH",
 ];
-/// Quote currencies that are also endings of ordinary words, so a file name must have them in upper case.
+/// Quote currencies that are also endings of ordinary words. In a file name they are recognised only in upper case.
 const OTHER_QUOTES: [&str; 23] = [
     "FDUSD", "TUSD", "BUSD", "GUSD", "RLUSD", "USDP", "USDS", "USDE", "USD1", "DAI", "BNB", "TRY",
     "BRL", "ARS", "MXN", "PLN", "RON", "ZAR", "UAH", "KRW", "AEUR", "EURI", "AED",
 ];
-/// Venues that use none of the [`OTHER_QUOTES`] that could be confused with a common quote currency.
+/// Venues at which a name that ends in a common quote currency is unambiguous: they quote no pair in a currency such as
+/// `TUSD`, which could be mistaken for `USD`.
 const COMMON_QUOTE_VENUES: [&str; 2] = ["kraken", "coinbase"];
-/// Assets whose names read like a pair.
+/// Single assets whose names could be mistaken for a pair, such as `STETH` for `ST/ETH`.
 const WRAPPED_ASSETS: [&str; 6] = ["STETH", "WSTETH", "WBETH", "CBETH", "WEETH", "CBBTC"];
 /// Common words in file names that are not assets.
 const ORDINARY_WORDS: [&str; 26] = [
@@ -70,7 +71,8 @@ pub(super) fn pair_from_cell(
     }
 }
 
-/// Returns the pair of a file without a symbol column: the one in its name, or `given` unless the name contradicts it.
+/// Returns the trading pair of a file without a symbol column. If the user has `given` a pair, that pair is returned
+/// unless the file name contradicts it. Otherwise the pair is read from the file name.
 pub(super) fn pair_from_file_name(
     name: &str,
     venue: &VenueName,
@@ -78,7 +80,8 @@ pub(super) fn pair_from_file_name(
 ) -> Result<Symbol, ImportError> {
     let words = words(name);
     let is_pair = |word: &str| !candidate_pairs(word, venue, false).is_empty();
-    // A date may also be the trading day, so it is an expiry only directly after the pair and in a venue's format.
+    // A date in the name may be just the day of the trades. It counts as a contract's expiry date only if it directly
+    // follows the pair, in a format that venues use.
     let expires = words.windows(2).any(|two| {
         let is_joined = name.contains(&format!("{}_{}-", two[0], two[1])) || !is_digits(two[1]);
         is_pair(two[0]) && is_expiry(two[1]) && is_joined
@@ -166,7 +169,8 @@ fn pairs_in(name: &str, venue: &VenueName) -> Vec<Symbol> {
     found
 }
 
-/// Returns the quote currency of a word that names a market and no asset, such as `bitstampUSD` or `tradesusd`.
+/// Returns the quote currency of a word that looks like a pair but has a venue name or an ordinary word in place of the
+/// base asset, such as `bitstampUSD` or `tradesusd`.
 fn quote_of_market(word: &str, venue: &VenueName) -> Option<String> {
     let read = word.parse::<Symbol>().ok().filter(|_| !is_wrapped(word))?;
     let (base, quote) = word.split_at_checked(word.len().checked_sub(read.quote().len())?)?;
@@ -225,7 +229,8 @@ fn candidate_pairs(word: &str, venue: &VenueName, is_cell: bool) -> Vec<Symbol> 
     }
     let capitals = if is_cell { word.to_ascii_uppercase() } else { word.to_owned() };
     let others = OTHER_QUOTES.iter().filter_map(|quote| {
-        // If the word also ends in a common quote currency, a match in any letter case makes it ambiguous.
+        // If the word ends in a common quote currency, look for the other quote currencies in any letter case, so that
+        // an ambiguous word such as `dotusd` yields both possible pairs.
         let word = if common.is_some() { word.to_ascii_uppercase() } else { capitals.clone() };
         pair(word.strip_suffix(quote).filter(|base| base.len() > 1 || common.is_none())?, quote)
     });
@@ -280,7 +285,8 @@ mod tests {
 
     type ReadPair = fn(&str, &VenueName, Option<&Symbol>) -> Result<Symbol, ImportError>;
 
-    /// Asserts that `read` returns the pair `expected`, or an error that contains it if it has a space.
+    /// Asserts that `read` returns the pair `expected`. If `expected` contains a space, it is instead part of the
+    /// expected error message.
     fn assert_reads(read: ReadPair, text: &str, source: &str, expected: &str) {
         let (venue, given) = source::read(source).unwrap();
         let found = read(text, &venue, given.as_ref());

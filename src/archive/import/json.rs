@@ -4,7 +4,8 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 const HEADER: &[u8] = b"timestamp,id,order_type,side,price,amount,cost\n";
 
-/// Returns the rows of `[[timestamp, id, type, side, price, amount, cost], …]` under a header.
+/// Converts a JSON array of the form `[[timestamp, id, type, side, price, amount, cost], …]` into CSV with a header
+/// line.
 pub(super) fn as_csv<'a>(json: impl Read + 'a) -> impl Read + 'a {
     Cursor::new(HEADER).chain(JsonToCsv { from: BufReader::new(json), depth: 0, in_string: false })
 }

@@ -42,8 +42,8 @@ impl DecimalSign {
         }
     }
 
-    /// Detects the decimal separator from sample cells. If it is ambiguous, as in `1.234`, returns such a cell as the
-    /// error.
+    /// Detects the decimal separator from sample cells. If the cells leave the separator ambiguous, as `1.234` does,
+    /// the error is one of the ambiguous cells.
     pub(super) fn detect<'a>(
         cells: impl Iterator<Item = &'a str>,
         separator: Option<u8>,
@@ -110,7 +110,8 @@ impl ExactDecimal {
         Self::read_plain(text, sign).map_or_else(|| Self::read_any(text, sign, false), Ok)
     }
 
-    /// Reads a price or quantity. Programs write `2e+06` exactly; spreadsheets write `1.23457E+06` after rounding.
+    /// Parses a price or quantity. Scientific notation as programs write it (`2e+06`) is exact and accepted. The form
+    /// that spreadsheets write (`1.23457E+06`) has been rounded and is rejected.
     pub fn read_amount(text: &str, sign: DecimalSign) -> Result<Self, NumberError> {
         Self::read_plain(text, sign).map_or_else(|| Self::read_any(text, sign, true), Ok)
     }

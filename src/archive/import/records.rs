@@ -30,7 +30,8 @@ impl<'a> Records<'a> {
         Self { reader, bytes_since_record, separator, record: ByteRecord::new() }
     }
 
-    /// Reads the next record and returns its line, or `None` at the end. An error concerns the whole file.
+    /// Reads the next record and returns its line number, or `None` at the end of the file. An error means that the
+    /// whole file must be rejected.
     pub fn advance(&mut self) -> Result<Option<u64>, ImportError> {
         let first_line = self.reader.position().line();
         self.bytes_since_record.set(0);

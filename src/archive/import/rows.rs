@@ -50,14 +50,16 @@ pub struct ImportReader<'a> {
     has_signed_quantities: bool,
     venue: Option<VenueName>,
     symbol: Option<Symbol>,
-    /// The previous row's venue and symbol cells and their parsed source. Most rows repeat them.
+    /// The previous row's venue and symbol cells, with the source parsed from them. This is a cache, because most rows
+    /// have the same cells as the row before.
     last_source: Option<([String; 2], Source)>,
     file_name: String,
     /// The first derivative's instrument name. A file may contain only one derivative.
     derivative: Option<String>,
-    /// The roles that have a column, with that column.
+    /// Each trade field that the file has, with the index of its column.
     role_columns: Vec<(ColumnRole, usize)>,
-    /// The trimmed cells of the current row, by role; `None` without such a column.
+    /// The trimmed cells of the current row, indexed by [`ColumnRole`]; `None` for a role that has no column in the
+    /// file.
     cells: [Option<String>; ColumnRole::ALL.len()],
     has_ended: bool,
 }

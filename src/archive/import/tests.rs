@@ -8,7 +8,7 @@ use std::io::Write;
 use std::sync::atomic::AtomicU64;
 
 const ONE: i128 = 1_000_000_000_000_000_000;
-/// 2026-01-02T03:04:05Z
+/// The time of the test trades, 2026-01-02T03:04:05Z, in microseconds since 1970.
 const AT: u64 = 1_767_323_045_000_000;
 
 fn options_for(source: &str) -> ImportOptions {
@@ -34,10 +34,10 @@ fn exchange_downloads_are_read_unmodified() {
     let reads = |text, name, source, wanted: &TableTrade| {
         assert_eq!(read(text, name, &options_for(source)), Ok(vec![wanted.clone()]), "{text}");
     };
-    // Kraken's history.
+    // Kraken's history downloads have no header, trade id or side.
     let without_id = trade(0, AT, price, quantity, Taker::Unknown);
     reads("1767323045,45281.1,0.005\n", "XBTUSD.csv", "kraken", &without_id);
-    // Binance's `trades` and `aggTrades`, in ms before 2025 and in µs since.
+    // Binance's `trades` and `aggTrades` files have times in milliseconds before 2025 and in microseconds since.
     let text = "7,45281.10000000,0.00500000,226.40,1767323045000,True,True\n";
     reads(text, "BTCUSD-trades-2026-01.csv", "binance.com", &of("binance.com", sold.clone()));
     let text = "7,45281.1,0.005,11,12,1767323045000000,true,true\n";

@@ -26,7 +26,8 @@ pub enum TimestampUnit {
 }
 
 impl TimestampUnit {
-    /// Each unit with the number of digits of a current timestamp, and how many of those are below a second.
+    /// Each unit, with the number of digits that a present-day timestamp has in that unit, and how many of those digits
+    /// are fractions of a second.
     const ALL: [(Self, u32, u32); 4] = [
         (Self::Seconds, 10, 0),
         (Self::Millis, 13, 3),
@@ -156,7 +157,8 @@ pub(super) struct TimeParser {
     /// The unit of the last time parsed; `None` if that was a date and time.
     pub last_unit: Option<TimestampUnit>,
     latest_us: Option<u64>,
-    /// Caches of the previous row's date and zone, each with its parsed value. Most rows repeat them.
+    /// The previous row's date with its parsed value; `last_zone` is the same for the time zone. Both are caches,
+    /// because most rows repeat the date and zone of the row before.
     last_midnight: Option<((u16, u16, u16), u64)>,
     last_zone: Option<(String, Zone)>,
 }
@@ -301,7 +303,7 @@ fn split_date(text: &str) -> Option<([&str; 3], char, &str)> {
     let (b, rest) = rest.split_once(separator)?;
     let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
     let (c, rest) = rest.split_at(end);
-    let b = b.trim_end_matches(','); // `Jan 2, 2026`
+    let b = b.trim_end_matches(','); // Drop the comma after the day in a date such as `Jan 2, 2026`.
     let fits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric());
     [a, b, c].into_iter().all(fits).then_some(([a, b, c], separator, rest))
 }
@@ -326,7 +328,7 @@ fn month(text: &str) -> Option<u16> {
 mod tests {
     use super::*;
 
-    const AT: u64 = 1_767_323_045_123_456; // 2026-01-02T03:04:05.123456Z
+    const AT: u64 = 1_767_323_045_123_456; // This is 2026-01-02T03:04:05.123456Z in microseconds since 1970.
 
     #[test]
     fn all_time_notations_parse_to_the_same_instant() {

@@ -23,8 +23,8 @@ pub(super) struct TablesQuery {
     scope: Option<String>,
     /// For `verify`: checks the tables as of this time.
     at: Option<String>,
-    /// Pagination: the day of `table` to continue at, empty for the first page. The last table in each response gives
-    /// the next value.
+    /// For pagination, the day in `table` at which to continue; empty for the first page. The value for the next
+    /// request is in the last table of the response.
     from: Option<String>,
     table: Option<String>,
 }
@@ -65,7 +65,7 @@ pub(super) async fn mark_lost(
     Ok(Json(LostFile { scope, table, file: file.path(), rows, first, last }))
 }
 
-/// Discards the table versions that are newer than this worker's state.
+/// Discards the versions in the tables' Delta Lake logs that are newer than the latest version that this worker knows.
 pub(super) async fn roll_back(
     ApiCall { api, peer }: ApiCall,
     Query(q): Query<RollBackQuery>,
@@ -92,7 +92,8 @@ pub(super) async fn audit(
     action: &str,
     detail: String,
 ) -> Result<(), BatchImportError> {
-    // Until the upgrade is finished the nodes cannot store this audit entry, so only the worker's log records it.
+    // Until the cluster's upgrade is finalized, the control nodes cannot store this audit entry, so only the worker's
+    // log records the action.
     if api.session.directive(scope).is_some_and(|it| it.cluster_version < CHECKS_SINCE) {
         return Ok(());
     }
@@ -120,7 +121,7 @@ pub(super) fn tables_of<'a>(api: &'a WorkerApi, scope: &str) -> ApiResult<ColdSc
     }
 }
 
-/// Returns each table's inventory as of its last scan.
+/// Returns a description of each table and its files, as of the last scan of the files.
 pub(super) async fn tables(ApiCall { api, peer }: ApiCall) -> Json<Vec<ColdTable>> {
     let kept = api.readable_scopes(&peer).filter_map(|(scope, handle)| {
         let ScopeData::Tables(replica) = &handle.rows else { return None };

@@ -6,7 +6,8 @@ use axum::Json;
 use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::wire::{ScopeChecks, SloSample, SourceCoverage, TradeConflict};
 
-/// Returns the coverage of each source. Ids and times may leave a region, but resident symbols' names are masked.
+/// Returns which trades this region has for each source. Trade ids and times may be sent to any region, but the name of
+/// a symbol whose data must stay in one region is masked.
 pub(super) async fn coverage(
     ApiCall { api, peer }: ApiCall,
 ) -> ApiResult<Json<Vec<SourceCoverage>>> {

@@ -94,7 +94,8 @@ pub(super) async fn journal(
     }))
 }
 
-/// Converts a fork's candle for display. No proof covers a fork, so only the candle's own `complete` flag counts.
+/// Converts a fork's candle for display. Forks have no per-source record of how far their trades are complete, so the
+/// candle's quality comes from its own `complete` flag and state.
 fn fork_candle_row(candle: &Candle) -> CandleRow {
     let is_proven = candle.complete && candle.state != CandleState::Open;
     warm::candle_row(candle, (!is_proven).then_some(UnprovenReason::Unconfirmed))

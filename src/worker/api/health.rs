@@ -32,8 +32,8 @@ pub(super) fn routes() -> Router<WorkerApi> {
         .route("/metrics", get(metrics))
 }
 
-/// Rejects a client whose certificate is known to have no role. Other errors let the request pass, so that a worker
-/// that has not reached the cluster can still be scraped.
+/// Rejects a client if the cluster's user table gives its certificate no role. Any other authorization error lets the
+/// request pass, so that Prometheus can still scrape a worker that has not reached the cluster.
 pub(super) async fn guard(
     ApiCall { api, peer }: ApiCall,
     request: Request,
@@ -49,7 +49,8 @@ pub(super) async fn guard(
 
 async fn ready(State(api): State<WorkerApi>) -> Response {
     match (api.session.answered_ago(), api.session.trouble()) {
-        // Once the cluster has responded, the stored data stays readable even if the session is lost later.
+        // The worker is ready once the cluster has responded at all, because its stored data stays readable even if the
+        // session is lost later.
         (Some(_), None) => "ready\n".into_response(),
         (Some(_), Some(reason)) => {
             format!("ready\nno session with the cluster: {reason}\n").into_response()

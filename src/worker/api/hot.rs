@@ -43,7 +43,8 @@ pub(super) async fn trades(
     Ok(Json(describe_stream(&api, view)))
 }
 
-/// Returns a source's recent trades, if the source is followed here and residency allows it in the peer's region.
+/// Returns a source's recent trades, if this worker subscribes to the source and the data residency rules allow its
+/// data in the caller's region.
 pub(super) fn readable_stream(
     api: &WorkerApi,
     peer: &Peer,
@@ -56,7 +57,7 @@ pub(super) fn readable_stream(
     Ok(view)
 }
 
-/// Returns the followed sources that residency allows in the peer's region, without their trades.
+/// Returns the state, without trades, of each subscribed source whose data may be sent to the caller's region.
 fn readable_streams(api: &WorkerApi, peer: &Peer) -> Vec<StreamView> {
     let mut streams = api.hot.streams();
     streams.retain(|view| api.may_send(&view.source, peer));

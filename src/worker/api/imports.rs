@@ -18,7 +18,8 @@ use serde::Deserialize;
 /// Maximum sources named in an audit entry.
 const AUDITED_SOURCES_MAX: usize = 10;
 const NAME_CHARS_MAX: usize = 200;
-/// For a source without live trades yet, imports must leave this much recent time to the live feed.
+/// If a source has no live trades yet, imports must not cover this most recent span of time, which is left to the live
+/// feed.
 const IN_FLIGHT_US: u64 = 60_000_000;
 
 #[derive(Deserialize)]
@@ -103,7 +104,8 @@ pub(super) async fn import(
     Ok(Json(rows))
 }
 
-/// Runs one step of rebuilding the candles that imports and reverts have made stale.
+/// Rebuilds some of the candles that are out of date because trades were imported or an import was reverted. The client
+/// repeats the request until all are rebuilt.
 pub(super) async fn finish(
     State(api): State<WorkerApi>,
     Params(q): Params<StepQuery>,
@@ -148,8 +150,8 @@ pub(super) async fn list(
     Ok(Json(imports))
 }
 
-/// Formats an audit entry's detail. The audit log is in every region, so the detail omits the symbols and files of a
-/// resident scope.
+/// Formats the detail text of an audit entry. The audit log is replicated to every region, so the text omits symbols
+/// and file names if the scope's data must stay in one region.
 fn audit_detail(api: &WorkerApi, scope: &ScopeId, id: &str, content: &str) -> String {
     match api.access.residency(scope) {
         Some(home) => format!("{id}, which is listed only in {home}"),
@@ -161,8 +163,8 @@ fn checked_id(text: String) -> ApiResult<String> {
     batch::parse_import_id(&text).map_err(|reason| problem(400, "malformed_query", reason))
 }
 
-/// Rejects future times, ids that contradict the live trades, and a resident symbol in a scope that is replicated
-/// outside the symbol's region.
+/// Validates one source's imported rows. Rejects times in the future, ids that contradict the live trades, and a symbol
+/// that must stay in one region if the scope is not restricted to that region.
 pub(super) fn validate_group(api: &WorkerApi, scope: &ScopeId, group: &Group) -> ApiResult<()> {
     let name = group.source();
     let mut sources = api.hot.sources().iter();

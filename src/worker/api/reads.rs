@@ -58,7 +58,8 @@ pub(super) async fn candles(
         let end = interval.ceil(selection.times.end.min(at.unwrap_or(now).0 * 1000 + 1));
         end.saturating_sub(intervals.saturating_mul(interval.micros()))..selection.times.end
     };
-    // The last `limit` rows cover at least this time range. Rows outside it still report their own quality.
+    // Choose the time range whose quality the response header reports. Without `since`, that is the last `limit`
+    // intervals. Older rows may also be returned, and each reports its own quality.
     let assessed = match (q.limit, &q.since) {
         (limit, None) => selection.during(latest(limit.unwrap_or(DEFAULT_INTERVALS))),
         (_, Some(_)) => selection.clone(),
@@ -97,7 +98,8 @@ pub(super) async fn trades(
     let history = api.history(&scopes, at).await?.ok_or(QueryError::Stopped)?;
     parameters::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
     let watermark = api.provenance(&scopes.main).watermark;
-    // The trades table can lack only trades from around the time of its last version or later.
+    // Only trades from around the time of the table's last version or later can be missing from the table, so the event
+    // log is read only for such times.
     let written_us = history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(watermark.0) * 1000);
     let reads_live = at.is_none()
         && api.check_tier(&peer, Tier::Hot).is_ok()
@@ -116,7 +118,8 @@ pub(super) async fn trades(
 }
 
 impl WorkerApi {
-    /// Returns the scopes of a group that the peer may read; only the cold scope unless `wants_warm` is set.
+    /// Returns the warm and cold scopes of `group` that the caller may read. The warm scope is included only if
+    /// `wants_warm` is set.
     fn scopes(
         &self,
         peer: &Peer,

@@ -84,14 +84,15 @@ pub(super) fn router(api: &WorkerApi) -> Router<WorkerApi> {
     table().into_iter().fold(Router::new(), add)
 }
 
-/// Checks the caller's role, waits until a time for computing data ages is known, and applies the request timeout.
+/// Checks the caller's role, waits until the worker knows the current time well enough to report the age of its data,
+/// and applies the request timeout.
 async fn guard(
     State((api, role, tier)): State<(WorkerApi, Role, Option<Tier>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    // Grants apply to whole tiers, so any group name will do.
+    // Permissions apply to whole tiers, so checking the tier's `global` scope is enough.
     let scope = tier.map(|tier| ScopeId::new(tier, "global"));
     if let Err(denied) = api.access.check_role(&peer.id, role, scope.as_ref()) {
         tracing::debug!(who = %peer.id, path = request.uri().path(), why = %denied, "request rejected");

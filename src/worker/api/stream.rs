@@ -23,11 +23,11 @@ struct Subscription {
     api: WorkerApi,
     peer: Peer,
     source: Source,
-    /// The offset of the next in-memory trade to send; `None` during a replay.
+    /// The offset of the next in-memory trade to send; `None` while older trades are being replayed from the event log.
     next: Option<u64>,
     /// The highest trade id that the client has.
     last: Option<u64>,
-    /// The ids in the last replayed page, which are skipped if they also arrive from memory.
+    /// The trade ids last replayed from the event log. They are skipped if they also appear among the in-memory trades.
     replayed: IdSet,
     quote: Option<HotQuote>,
     changes: HotChanges,

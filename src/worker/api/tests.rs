@@ -61,7 +61,7 @@ fn user(name: &str) -> SpiffeId {
     id(Class::Person, name)
 }
 
-/// Keeps the warm and the cold scope in `us-east-1`.
+/// Sets a data residency rule: the data of the warm and the cold scope must stay in `us-east-1`.
 fn make_resident(api: &WorkerApi) {
     let warm = Directive { rev: 2, ..directive(Some(EAST)) };
     api.session.direct(vec![Directive { scope: cold(), ..warm.clone() }, warm]);

@@ -53,11 +53,13 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 const EVENT_LOG_FOLDER: &str = "queue";
-/// How long a venue waits for the cluster's upgrade before a warning is logged.
+/// How long a venue's connection may be delayed by an unfinished cluster upgrade before a warning is logged.
 const UPGRADE_WARNING_DELAY: Duration = Duration::from_secs(10);
-/// How long a venue with no logged trades waits for another region to report whether its trade ids were reset.
+/// Before connecting to a venue that has no trades in the event log, the worker waits this long for another region to
+/// report whether the venue has reset its trade ids.
 const PEER_FACTS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Batches between scheduled validations: five minutes at the default batch interval.
+/// The number of batches between two scheduled validations of a scope's data: five minutes at the default batch
+/// interval.
 const VALIDATE_EVERY_BATCHES: u32 = 15;
 
 /// Background jobs, each with its name.
@@ -67,7 +69,7 @@ type Jobs = Vec<(&'static str, Job)>;
 pub struct Environment {
     /// The worker id from the certificate.
     pub id: String,
-    /// Distinguishes this process from one started on a copy of its host or data folder.
+    /// An id that distinguishes this process from one started on a copy of its host or data folder.
     pub instance: u32,
     pub stores: StoreOptions,
     pub peers: Arc<dyn Peers>,
@@ -274,7 +276,8 @@ impl<'a> Feeds<'a> {
         ))
     }
 
-    /// Returns the jobs that run the feeds, publish their trades to brokers, and stand in for other regions' feeds.
+    /// Returns the jobs that run the venue feeds, publish their trades to message brokers, and subscribe to another
+    /// region's symbols while this region holds that region's hot scope.
     fn into_jobs(
         self,
         settings: &WorkerSettings,
@@ -299,7 +302,7 @@ impl<'a> Feeds<'a> {
 /// The assembled scopes of a worker, and their background jobs.
 #[derive(Default)]
 struct Scopes {
-    /// For each scope, the job that carries out its directives.
+    /// For each scope, the job that carries out the cluster's directives for that scope.
     runners: Vec<Job>,
     jobs: Jobs,
     handles: BTreeMap<ScopeId, ScopeHandle>,
@@ -307,7 +310,7 @@ struct Scopes {
 }
 
 impl Scopes {
-    /// Adds a scope, with the jobs that validate and scrub it.
+    /// Adds a scope, with the jobs that validate its data and scan its files for damage.
     fn add(
         &mut self,
         context: TierContext<'_>,
@@ -352,7 +355,8 @@ impl Scopes {
         Ok(())
     }
 
-    /// Adds the event log's scrub. Check results are kept per scope, so its results are reported under the hot scope.
+    /// Adds the job that scans the event log for damage. Check results are kept per scope, so this job reports its
+    /// results under the hot scope.
     fn check_event_log(
         &mut self,
         settings: &WorkerSettings,

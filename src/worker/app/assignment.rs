@@ -21,15 +21,17 @@ use std::time::Duration;
 
 /// The file in the data folder that stores the last assignment.
 const ASSIGNMENT_FILE: &str = "assignment.json";
-/// Delay between two regions' reloads: long enough to stop, start and subscribe again.
+/// The delay between the reloads of two regions' workers. It is long enough for one worker to stop, start and subscribe
+/// to its venues again.
 const RELOAD_STAGGER: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// The last assignment that this worker received.
+/// The last assignment of scopes and symbols that this worker received from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownAssignment {
     pub assignment: Assignment,
-    /// The last known symbol lists of scopes that are still assigned but have no list, such as a retiring scope.
+    /// The symbol lists from earlier assignments, for scopes that are still assigned but for which the cluster no
+    /// longer sends a list, such as a scope that is being retired.
     pub earlier: BTreeMap<ScopeId, Listing>,
 }
 
@@ -74,7 +76,7 @@ pub(crate) async fn wait_for_reload(
     let mut has_waited = settings.venues.is_empty();
     loop {
         let Some(assignment) = received.borrow_and_update().clone() else {
-            drop(received.changed().await); // The session outlives this function.
+            drop(received.changed().await); // This wait cannot fail, because the session that owns the sender outlives this function.
             continue;
         };
         let rank =

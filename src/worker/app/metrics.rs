@@ -17,7 +17,7 @@ pub fn export(worker: &WorkerState) {
     let state = worker.clone();
     worker.metrics.on_render(move |page| {
         let own = state.region.as_str();
-        // The source label changes with the primary, so remove the series of earlier primaries.
+        // This metric is labelled with the primary's region, so clear it to remove the series of earlier primaries.
         page.replication_lag_seconds.clear();
         let (mut lags, mut missing_ratios) = (BTreeMap::new(), BTreeMap::new());
         let mut ages: BTreeMap<(&str, String), Millis> = BTreeMap::new();
@@ -173,8 +173,8 @@ fn ratio(part: u64, all: u64) -> f64 {
 }
 
 impl WorkerState {
-    /// Returns, by tier and source, whether a link's delivery delay exceeds its `lag_threshold_ms`. The source is a
-    /// venue for the hot tier, and the holder's region for the other tiers.
+    /// Returns, for each tier and data origin, whether data arrives with more delay than `lag_threshold_ms` allows. The
+    /// origin is a venue for the hot tier, and the lease holder's region for the other tiers.
     pub(crate) fn lagging_links(&self) -> BTreeMap<(Tier, String), bool> {
         let (mut links, (active_active, active_passive)) = (BTreeMap::new(), self.lag_thresholds);
         for source in self.hot.sources() {

@@ -20,8 +20,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// How long a renewal waits for the disk write probe. The event log keeps timing a slower probe, and reports the disk
-/// as unhealthy if the write does not finish.
+/// How long a session renewal waits for the test write that checks the disk. The event log keeps timing a slower write,
+/// and reports the disk as unhealthy if the write does not finish.
 const DISK_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long the disk is reported as full after a "no space" error. Writers retry every second.
 const DISK_FULL_WINDOW: Duration = Duration::from_secs(5);
@@ -33,7 +33,8 @@ pub struct ReportSources {
     pub session: Arc<SessionState>,
     pub regions: Arc<Regions>,
     pub event_log: EventLog,
-    /// Set after construction, because the scopes need the session client, which needs this struct.
+    /// The worker's scopes. They are set after construction, because the scopes need the session client, which needs
+    /// this struct.
     pub scopes: OnceLock<Arc<BTreeMap<ScopeId, ScopeHandle>>>,
     pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
     /// Whether a disk write probe is in progress.
@@ -77,7 +78,8 @@ impl ReportSources {
     async fn scope_report(&self, handle: &ScopeHandle, now: BootTime) -> ScopeReport {
         let mut report = base_scope_report(handle, now);
         handle.refresh_checks(&self.session, now);
-        // Older nodes would reject a promotion because of any failed check.
+        // Control nodes of older releases would reject a promotion over any failed check, so report check results only
+        // once the cluster is upgraded.
         if self.session.has_cluster_version(CHECKS_SINCE) {
             handle.results.report(&mut report, &self.session);
         }
@@ -96,7 +98,8 @@ impl ReportSources {
         let (queue, proving) = (self.event_log.clone(), Arc::clone(&self.is_probing_disk));
         let (done_tx, done_rx) = oneshot::channel();
         let proof = Box::pin(async move {
-            // A disk failure stops the process elsewhere. Here it only needs to appear in the report.
+            // The error can be ignored here: another task stops the process on a disk failure, and the status report
+            // reads the disk's state separately.
             let _ = queue.probe_disk().await;
             proving.store(false, Ordering::Relaxed);
             let _ = done_tx.send(());
@@ -111,8 +114,9 @@ fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTi
     let visible = sink.visible_period(status.token);
     let watermark =
         view.proofs.newest().or(view.last.map(|last| last.watermark)).unwrap_or_default();
-    // The state machine treats `input > watermark` as a stall, so only an overdue batch may cause that. The watermark
-    // alone is no signal, because it stops whenever the venues are down.
+    // The control plane considers the writer stalled if the report's `input` time is after its `watermark`, so `input`
+    // is set later only by how overdue the next batch is. An old watermark alone does not show a stall, because the
+    // watermark also stops when the venues are down.
     let due = status.write_deadline.filter(|(token, _)| *token >= view.highest_token);
     let late = due.map_or(0, |(_, due)| Millis::from(now - due).0);
     let sound = if view.degraded.is_none() { Verdict::Yes } else { Verdict::No };
@@ -131,7 +135,8 @@ fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTi
         forks: view.forks,
         checks: BTreeMap::from([("chain".to_owned(), sound)]),
         first_visible: visible.map(|(first, _)| first),
-        // A former holder keeps reporting its last write after it starts following a newer token.
+        // A former lease holder keeps reporting the time of its last write, even after it has become a replica under a
+        // newer token.
         last_visible: sink.last_visible(),
         carried: status.last_merge,
     }

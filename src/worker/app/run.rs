@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Time allowed at shutdown for sealing, releasing leases and sending the last responses.
+/// The time allowed at shutdown for writing the last batches, releasing leases and sending the last responses.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long shutdown waits for bucket requests before cancelling them, which leaves time to release the leases.
 const TABLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -43,14 +43,17 @@ const COMMIT_EVERY_MAX: Duration = Duration::from_secs(240);
 /// Default retention of replaced files, for time-travel reads and for regions that catch up after an outage.
 const REPLACED_FILE_RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const REPLACED_FILE_RETENTION_MIN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// Default file scan interval. New files are copied with their version; the scan finds files lost afterwards.
+/// The default interval between scans for missing table files. New files are copied together with the table version
+/// that adds them, so the scan only finds files that were lost later.
 const SYNC_EVERY: Duration = Duration::from_secs(300);
-/// Buckets are scanned less often, because they store files redundantly and charge for requests.
+/// The default interval between scans for missing table files in an S3 bucket. It is longer than for a disk, because
+/// buckets store files redundantly and charge for requests.
 const SYNC_EVERY_BUCKET: Duration = Duration::from_secs(60 * 60);
-/// Default scrub interval. A scrub uses at most 0.5% of a core, so scrubbing a large store takes longer.
+/// The default interval between scrubs, which check all stored data for damage. A scrub uses at most 0.5% of a core, so
+/// scrubbing a large store takes longer than this.
 const SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
 const SCRUB_EVERY_BUCKET: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// A shorter interval between batches, commits or scans would only flood the disk with syncs.
+/// The shortest allowed interval between batches, commits or scans. A shorter one would only flood the disk with syncs.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const COPY_RATE_MIN: u64 = 64 << 10;
 
@@ -72,7 +75,7 @@ pub struct WorkerSettings {
     pub peers: BTreeMap<String, PeerAddresses>,
     /// The `scopes` section of `worker.yaml`. If absent, the worker serves every scope of its region.
     pub declared: Option<BTreeMap<ScopeId, DeclaredScope>>,
-    /// The symbol maps from `worker.yaml`.
+    /// The mappings between canonical symbols and each venue's own symbols, as given in `worker.yaml`.
     declared_maps: SymbolMaps,
     /// Every venue's settings from `worker.yaml`, without symbols.
     all_venues: Vec<VenueSettings>,
@@ -211,7 +214,8 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let commit_every =
         interval(&cold, "commit_every", "3m", COMMIT_EVERY_MAX, "must be between 50ms and 4m")
             .unwrap_or(COMMIT_EVERY);
-    // A commit interval under a minute indicates a trial setup, which may retain files for less than a week.
+    // A commit interval under a minute indicates a test or demo setup, which is allowed to keep replaced files for less
+    // than a week.
     let is_trial = commit_every < Duration::from_secs(60);
     let keep = cold.duration("keep").example("30d").check(move |keep| {
         (*keep < REPLACED_FILE_RETENTION_MIN && !is_trial).then(|| "must be at least 7d".to_owned())
@@ -314,8 +318,8 @@ fn venues(r: &Reader) -> Vec<VenueSettings> {
     VenueId::ALL.into_iter().map(of).collect()
 }
 
-/// Maximum number of clients that share a venue's rate limit. Each gets a smaller share of the connection rate, so with
-/// a hundred no repair would ever run.
+/// The maximum number of clients that may share a venue's rate limit. Each client gets only its share of the allowed
+/// connection rate, and with a hundred clients that share would be too small to ever fetch missing trades.
 const CLIENTS_MAX: u32 = 20;
 
 fn clients(venue: &Reader) -> u32 {

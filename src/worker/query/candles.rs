@@ -31,29 +31,33 @@ pub struct CandleReader {
     history: Option<TableSnapshot>,
     /// The selected sources that the warm tier has.
     pub live: Vec<LiveSource>,
-    /// The warm scope's position when the timelines were built. Rows are at least this new.
+    /// The warm scope's log position when the quality of each source was determined. The candles read later are at
+    /// least this new.
     pub position: Position,
-    /// Whether the warm scope's records carry proofs.
+    /// Whether the warm scope's records state how far each source's trades are complete. Records of older cluster
+    /// versions do not.
     has_proofs: bool,
     /// By source, the closed minutes that the tables lack or have in an older revision; `None` if too many to list.
     revised_minutes: OnceLock<Option<BTreeMap<Source, IdSet>>>,
-    /// The current time. A candle of a source that is not live counts as closed if it ends by then.
+    /// The current time. For a source that exists only in the cold tables, a candle counts as closed if it ends by this
+    /// time.
     now_us: u64,
-    /// The warm tier may lack minutes before this time.
+    /// The warm tier's retention cutoff: candles before this time may have been deleted from the warm tier.
     expired_before_us: u64,
 }
 
 pub struct LiveSource {
     pub source: Source,
     first_us: u64,
-    /// Every minute before this time has closed.
+    /// Every one-minute candle before this time has closed.
     pub closed_to_us: u64,
     pub timeline: Timeline,
     not_issued: IdSet,
 }
 
 impl CandleReader {
-    /// Opens a reader. `warm` holds the warm scope's candles and the sources that this worker follows for that scope.
+    /// Opens a reader. `warm` holds the warm scope's candle store and the sources that this worker subscribes to for
+    /// that scope.
     pub fn open(
         hot: &HotTier,
         warm: Option<(CandleStoreHandle, BTreeSet<Source>)>,
@@ -167,8 +171,8 @@ impl CandleReader {
             minutes.extend(self.warm_minutes(live, selection.times.clone())?.0);
         }
         let Some(history) = &self.history else { return Ok(minutes) };
-        // The table contributes only minutes older than the warm tier's, imported minutes, and sources that are not
-        // live.
+        // Read from the cold table only the minutes that are older than the warm tier's, the imported minutes, and the
+        // sources that the warm tier does not have.
         let imported = history.imported_minutes.iter();
         let imported = imported.filter(|(source, _)| selection.has_named_source(source));
         let imported =
@@ -188,7 +192,8 @@ impl CandleReader {
         let stored = stored.transpose()?.unwrap_or_default();
         let (mut summed, mut mixed) =
             (Vec::new(), BTreeMap::<u64, (Vec<TableCandle>, Selection)>::new());
-        // The intervals that lack a withheld or expired minute.
+        // Collects the intervals whose candle is incomplete because one of its minutes is withheld from readers or has
+        // expired.
         let mut partial = BTreeSet::new();
         let revised = if stored.is_empty() { None } else { self.revised_minutes()? };
         let is_revised = |source: &Source, open_us: u64| {
@@ -255,7 +260,8 @@ impl CandleReader {
                 sum.complete &= !partial.contains(&(sum.source(), sum.open_us));
             }
         }
-        // Prefer the table's candle to an incomplete sum with fewer trades: the warm tier may have lost minutes.
+        // If the candle aggregated from warm minutes is incomplete and has fewer trades than the cold table's candle,
+        // use the table's, because the warm tier may have lost minutes.
         let has_fewer_trades = |sum: &TableCandle| {
             let found = stored.binary_search_by(|it| it.key().cmp(&sum.key()));
             found.is_ok_and(|at| stored[at].trades > sum.trades)
@@ -281,8 +287,12 @@ impl CandleReader {
         Ok(self.revised_minutes.get().and_then(Option::as_ref))
     }
 
-    /// Returns a source's warm one-minute candles, and the open times of withheld ones. `complete` is false only for
-    /// reasons that the timeline does not cover, so that aggregated candles inherit only those reasons.
+    /// Returns a source's one-minute candles from the warm tier, and the open times of the candles that are withheld
+    /// from readers.
+    ///
+    /// If the source's [`Timeline`] already accounts for a candle being incomplete, the candle is returned as
+    /// `complete`. Longer candles aggregated from these then inherit only the problems that the timeline does not know
+    /// about.
     fn warm_minutes(
         &self,
         live: &LiveSource,
@@ -328,8 +338,8 @@ pub fn selects(selection: &Selection, source: &Source) -> bool {
     selection.has_source(source.venue.as_str(), &source.symbol)
 }
 
-/// Merges warm one-minute candles with the sorted ones from a table. A table's candle replaces an incomplete warm one
-/// if an import has added trades to it or proven it.
+/// Merges one-minute candles from the warm tier with sorted candles from a cold table. The table's candle replaces an
+/// incomplete warm candle if an import has added trades to that minute or shown the minute to be complete.
 fn merge_minutes(mut warm: Vec<TableCandle>, table: Vec<TableCandle>) -> Vec<TableCandle> {
     warm.retain(|own| {
         let other = table.binary_search_by(|it| it.key().cmp(&own.key())).map(|at| &table[at]);

@@ -11,23 +11,24 @@ use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
-/// Maximum age of complete factors: one minute, plus the allowed lateness, the longest batch interval and a margin.
+/// Factors older than this are marked incomplete. The limit is the sum of one minute, the time allowed for late trades,
+/// the longest batch interval and a margin.
 const AS_OF_AGE_MAX: Millis = Millis::secs(150);
-/// How far before the factor window to search for a quiet pair's previous price.
+/// For a pair that rarely trades, how far before the factors' window of hourly candles to search for the last price.
 const PRICE_LOOKBACK_US: u64 = 30 * 24 * 3_600_000_000;
 const TRADING: &str = "trading";
 
-/// A source's factors as of one record.
+/// A source's factors, computed at one position of the warm log.
 #[derive(Clone)]
 pub struct Factors {
     row: FactorRow,
-    /// The time up to which the source is proven complete. For a trading source it is at most a minute after `as_of`,
-    /// because later trades are in no closed candle.
+    /// The time up to which all the source's trades are known to be stored. For a pair that is trading, this is at most
+    /// a minute after `row.as_of`, because later trades are not in a closed candle yet.
     pub proven_to: WallTime,
 }
 
 impl Factors {
-    /// Returns whether the source is recorded and not halted.
+    /// Returns whether the source's trades are still being recorded and the venue has not halted trading in the pair.
     pub fn is_trading(&self) -> bool {
         self.row.status == TRADING
     }

@@ -20,7 +20,7 @@ use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-/// Capacity of the file cache: about 50 MB.
+/// The capacity of the [`FileCache`] in candles, which is about 50 MB.
 const CACHED_ROWS_MAX: usize = 300_000;
 
 /// LRU cache of the hourly and longer candles in table files, least recently used first. Files are immutable.
@@ -35,11 +35,13 @@ pub struct TableSnapshot {
     cache: Arc<FileCache>,
     /// The number and time of each table's version.
     pub versions: BTreeMap<&'static str, (u64, WallTime)>,
-    /// The trade ids in these versions.
+    /// The ids of the trades that the tables hold at the snapshot's versions, by source.
     pub ids: Arc<IdsBySource>,
-    /// How far each source's trades are proven complete. Empty for a read as of an earlier time.
+    /// For each source, the time up to which the tables are known to have every trade. Empty for a snapshot of an
+    /// earlier time.
     pub proofs: Arc<Proofs>,
-    /// By fencing token, the warm scope's records whose candles are in these versions.
+    /// The sequence numbers of the warm log records whose candles the snapshot's tables include, keyed by fencing
+    /// token.
     pub warm_records: Arc<IdsBySource>,
     pub imported_minutes: Arc<IdsBySource>,
     /// The minutes whose candles have not been rebuilt since an import or a revert.
@@ -57,7 +59,8 @@ pub struct TradeChunks {
 }
 
 impl TableSnapshot {
-    /// Opens the latest table versions up to record `replicated_seq`, or the last ones before `at` if it is given.
+    /// Opens a snapshot of the latest table versions that the log records up to `replicated_seq` contain. If `at` is
+    /// given, uses the last versions before that time instead.
     pub fn open(
         copier: Arc<Copier>,
         cache: Arc<FileCache>,
@@ -81,7 +84,8 @@ impl TableSnapshot {
                 }
                 versions.insert(table, (last.version.number, last.version.at));
             }
-            // Only a read of the latest data needs exact ids, so a read as of an earlier time skips unreplicated versions.
+            // The store's id sets include versions that are not replicated yet, so those versions' ids are subtracted.
+            // A read of an earlier time needs no exact ids and skips this.
             let unreplicated = |store: &VersionStore, table| {
                 let next = versions.get(table).map_or(0, |(number, _)| number + 1);
                 store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
@@ -197,7 +201,8 @@ impl FileCache {
         let mut files = lock(&self.0);
         files.retain(|it| it.0 != key);
         files.push_back((key, Arc::clone(&rows)));
-        // Charge each entry 100 extra rows for the cost of searching the list.
+        // Count each cached file as 100 rows larger than it is, because every entry also makes searching the list
+        // slower.
         let mut size: usize = files.iter().map(|it| it.1.len() + 100).sum();
         while size > CACHED_ROWS_MAX
             && let Some((_, dropped)) = files.pop_front()

@@ -16,17 +16,20 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub struct ServedMinutes {
-    /// Each candle with the reason why it is unproven. A candle is `complete` exactly if there is no such reason.
+    /// Each candle, with the reason why it may be missing trades. A candle is `complete` exactly if there is no such
+    /// reason.
     pub rows: Vec<(Candle, Option<UnprovenReason>)>,
     pub withheld_us: Vec<u64>,
     pub position: Position,
-    /// The time up to which the source's trades are proven complete; `None` if the records carry no proofs.
+    /// The time up to which all the source's trades are known to be stored; `None` if the warm log's records do not
+    /// state it.
     pub proven_to: Option<WallTime>,
-    /// The sources that do have candles. Filled only if the requested source has none.
+    /// If the requested source has no candles, the sources that do have some; otherwise empty.
     pub others: Vec<Source>,
 }
 
-/// Returns the latest `limit` candles that open in `times`. `is_local` adds candles written during isolation.
+/// Returns the latest `limit` candles that open in `times`. If `is_local` is set, includes the candles that this region
+/// wrote without a lease while it was cut off from the cluster.
 pub async fn latest(
     worker: &WorkerState,
     candles: &CandleStoreHandle,
@@ -36,7 +39,8 @@ pub async fn latest(
     is_local: bool,
 ) -> Result<ServedMinutes, StoreError> {
     let (ledger, now) = (worker.hot.ledger(), worker.session.reader_time());
-    // The proofs must not be newer than the rows.
+    // Retry until the completeness information (`extents`) is not newer than the candles, so that it never covers
+    // trades that the candles lack.
     let (extents, CandlesAt { mut rows, at: position, others }) = loop {
         let found = candles.latest(source, times.clone(), limit).await?;
         let extents = match candles.extents_at(found.at) {

@@ -1,4 +1,5 @@
-//! The authority, token and age that every read route reports with its data.
+//! The metadata that every read route reports with its data: whether this copy is the primary, its fencing token, and
+//! its age.
 
 use super::worker_state::WorkerState;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
@@ -41,7 +42,8 @@ impl WorkerState {
         self.session.is_quarantined(handle.sink.scope(), region)
     }
 
-    /// Returns the provenance for readers in this region, who also get the candles written during isolation.
+    /// Returns the provenance for readers in this region, who are also served the candles that the region wrote without
+    /// a lease while it was cut off from the cluster.
     pub(crate) fn local_provenance(&self, handle: &ScopeHandle) -> Provenance {
         let facts = self.provenance(handle);
         let isolated = match &handle.rows {
@@ -57,7 +59,8 @@ impl WorkerState {
         }
     }
 
-    /// Replaces the scope's age with that of the requested sources, if they have proofs.
+    /// Returns `scope` with its staleness measured from `proven_to`, the time up to which the requested sources are
+    /// known to be complete. Leaves the staleness unchanged if that time is `None`.
     pub(crate) fn aged_by_proof(
         &self,
         scope: Provenance,

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Maximum chunks processed concurrently, across all requests.
+/// The maximum number of blocking threads that read and encode rows at the same time, across all requests.
 const THREADS_MAX: usize = 2;
 /// Trades per read from the event log.
 const LIVE_PAGE_TRADES: usize = 10_000;
@@ -113,7 +113,8 @@ impl WorkerState {
         }
     }
 
-    /// Builds a response's provenance. Without a live source or proofs, the scope's own staleness is reported.
+    /// Builds the metadata that describes a response's data. If `summary` has no time up to which the data is complete,
+    /// the staleness of the whole scope is reported.
     pub(crate) fn origin(
         &self,
         scopes: &ReadableScopes,

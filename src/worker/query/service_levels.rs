@@ -55,8 +55,9 @@ pub async fn run(worker: WorkerState, stop: CancellationToken) {
     }
 }
 
-/// Returns the number of a source's recoverable missing trades, and the total including them. Lost trades are excluded
-/// and have their own alert, because a ratio that included them would never recover.
+/// Returns the number of a source's missing trades that can still be fetched, and the source's total number of trades
+/// including those. Permanently lost trades are left out and have their own alert, because a ratio that included them
+/// would never recover.
 pub fn missing_trades(view: &StreamView) -> (u64, u64) {
     let count = |ranges: &[IdRange]| ranges.iter().map(IdRange::count).sum::<u64>();
     let missing = count(&view.missing).saturating_sub(count(&view.lost));

@@ -1,4 +1,5 @@
-//! Builds the quality timelines of the selected sources, and summarizes them for a response.
+//! Builds each selected source's [`Timeline`], which says which time ranges may be missing trades and why, and
+//! summarizes the timelines for a response.
 
 use super::history::TableSnapshot;
 use crate::ingest::ids::IdSet;
@@ -20,13 +21,14 @@ const WITHHELD_MAX: usize = 1_000;
 /// The combined data quality of all sources in a response.
 #[derive(Default)]
 pub struct QualitySummary {
-    /// The earliest proven time among the sources; `None` if no source is recorded live.
+    /// The time up to which all sources are known to have every trade; `None` if no source is recorded live.
     pub proven_to: Option<WallTime>,
     pub doubt: Option<UnprovenReason>,
     pub withheld: Vec<WithheldMinute>,
 }
 
-/// Returns the timeline of a source's candles. `damaged_us` are the open times of rows that fail their checksum.
+/// Returns the data quality over time of a source's candles. `damaged_us` are the open times of the candles that fail
+/// their checksum.
 pub fn of_candles(
     hot: &HotTier,
     source: &Source,
@@ -35,7 +37,8 @@ pub fn of_candles(
     history: Option<&TableSnapshot>,
     now: WallTime,
 ) -> Timeline {
-    // Records before cluster version 5 have only a watermark, so prove their candles from this region's evidence.
+    // Records written before cluster version 5 have only a watermark and do not say how far their trades are complete.
+    // For those, work this out from what the venue has reported to this region.
     let proof = proofs.get(source).map(|proof| match extent.filter(|_| proof.last_id.is_none()) {
         Some(it) => hot.ledger().evidence(source).extend(proof, &it.ids, it.newest, now),
         None => proof,
@@ -78,7 +81,8 @@ pub fn of_candles(
         .with_imported(idless_import_ranges(in_tables))
 }
 
-/// Returns the timeline of a source's trades in the tables and, if `with_log` is set, later ones in the event log.
+/// Returns the data quality over time of a source's trades in the cold tables and, if `with_log` is set, of its later
+/// trades in the event log.
 pub fn of_trades(
     hot: &HotTier,
     source: &Source,
@@ -119,7 +123,7 @@ pub fn of_trades(
         .with_imported(idless_import_ranges(in_tables))
 }
 
-/// Returns the timeline of a source that exists only in the cold tables.
+/// Returns the data quality over time of a source that exists only in the cold tables.
 pub fn of_history(history: &TableSnapshot, source: &str) -> Timeline {
     Timeline::without_live_record()
         .with_expired(history.proofs.expired_before(), true)
@@ -127,14 +131,16 @@ pub fn of_history(history: &TableSnapshot, source: &str) -> Timeline {
         .with_imported(idless_import_ranges(history.ids.get(source)))
 }
 
-/// Summarizes the timelines of a response's live sources. Set `has_others` if it also has table-only sources.
+/// Combines the data quality of a response's live sources during `times`. `has_others` says whether the response also
+/// has sources that exist only in the cold tables.
 pub fn summarize<'a>(
     timelines: impl Iterator<Item = (&'a Source, &'a Timeline)> + Clone,
     times: &Range<u64>,
     history: Option<&TableSnapshot>,
     has_others: bool,
 ) -> QualitySummary {
-    // Prefer followed sources: an unfollowed one would make every response for all symbols look stale.
+    // Use only the sources that are still being recorded, if there are any. A source that is no longer recorded would
+    // make every response for all symbols look stale.
     let followed = timelines.clone().filter_map(|(_, it)| it.proof).map(|it| it.proven_to).min();
     let proven_to =
         followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
@@ -146,7 +152,8 @@ pub fn summarize<'a>(
             last: times.end.min(timeline.live_from_us()).saturating_sub(1) / MINUTE_US,
         };
         let imported = history.and_then(|it| it.imported_minutes.get(&source.to_string()));
-        // Only an import's candles can prove its time ranges, and they have not been read yet.
+        // Whether an imported time range is complete shows only in its candles, which have not been read yet, so the
+        // range is reported as `Imported`.
         let is_imported = imported.is_some_and(|minutes| minutes.contains_all(before_live));
         let is_in_tables = history.is_some_and(|it| {
             it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)

@@ -89,7 +89,8 @@ impl Access {
         match self.session.people() {
             Some(known) => {
                 let user = lookup_actor(&known.table.people, &who);
-                // As on the nodes, a grant's region limits where the user may act, not what they may read.
+                // As on the control nodes, a permission that is limited to a region restricts where the user may make
+                // changes, not what the user may read.
                 let region = Some(&self.region).filter(|_| role > Role::Reader);
                 let is_allowed = user.is_some_and(|user| user.has_role(role, scope, region));
                 if is_allowed { Ok(()) } else { Err(Denied::Role { who, role }) }

@@ -25,35 +25,41 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Long-poll durations: for the primary, and for other regions, which may have nothing newer.
+/// How long a fetch from the primary waits for new records. `REPLICA_LONG_POLL` is the wait for other regions, which
+/// may have nothing newer.
 const PRIMARY_LONG_POLL: Duration = Duration::from_millis(2_000);
 const REPLICA_LONG_POLL: Duration = Duration::from_millis(300);
 /// Time allowed for a response beyond the long poll: two intercontinental round trips.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
-/// How long a source is avoided after a timeout, and after another error or a rejected record.
+/// How long the follower avoids a region after a request to it timed out. `BACKOFF_AFTER_ERROR` applies after any other
+/// error or a rejected record.
 const BACKOFF_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_AFTER_ERROR: Duration = Duration::from_millis(500);
 /// The timeout for a page of rows, which allows for several megabytes over an intercontinental link.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay when no source is available.
+/// How long the follower waits when there is no region that it can fetch from.
 const NO_SOURCE_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of one replication request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FollowStep {
-    /// Records were applied. `crosses_epoch` is set if one is a barrier or an epoch start, or if a row copy completed.
+    /// `count` records were applied. `crosses_epoch` is set if one of them ends an epoch (a barrier) or starts one, or
+    /// if the copy of another region's row snapshot was completed.
     Applied { count: usize, crosses_epoch: bool },
-    /// A row copy has begun or advanced by a page, because the needed records were deleted.
+    /// The follower started or continued copying a snapshot of another region's rows, because that region has deleted
+    /// the records that the follower needs.
     Copied,
-    /// The source had no new records.
+    /// The other region had no new records.
     CaughtUp,
-    /// A record's token is not yet known to be granted; the caller should query the cluster.
+    /// A record has a fencing token that the cluster is not yet known to have granted. The caller should ask the
+    /// cluster for its current state.
     NotGranted,
-    /// The sink is sealed under a token that is not granted yet, and accepts no records until it is.
+    /// The local sink was sealed for a promotion whose fencing token is not granted yet. The sink accepts no records
+    /// until that token is granted.
     Sealed,
     /// The request failed, or the sink rejected the records.
     Failed(String),
-    /// The two hash chains conflict at this sequence number.
+    /// The local hash chain and the other region's chain have different records at this sequence number.
     Diverged(u64),
 }
 
@@ -72,11 +78,12 @@ pub struct Follower {
     regions: Arc<Regions>,
     blobs: Option<Arc<dyn BlobCopier>>,
     avoided_until: BTreeMap<RegionName, BootTime>,
-    /// The last directive revision seen. A new one clears `avoided_until`, because a failed source may have become usable.
+    /// The revision of the last directive seen. A new revision clears `avoided_until`, because a region that failed
+    /// earlier may have become usable.
     rev: u64,
     round_robin_index: usize,
     copying: Option<RowCopyProgress>,
-    /// The chain end of the last source that responded.
+    /// The position of the last record in the region that most recently responded.
     pub source_end: Position,
 }
 
@@ -163,7 +170,8 @@ impl Follower {
         step
     }
 
-    /// Fetches and stages one page of rows. After the last page, installs all staged rows together and returns `None`.
+    /// Fetches one page of another region's rows and stores it in the staging tables. After the last page, replaces the
+    /// local rows with the staged ones and returns `None`.
     async fn copy_next_page(
         &self,
         directive: &Directive,
@@ -186,7 +194,8 @@ impl Follower {
         Ok(installed.map(|()| None)?)
     }
 
-    /// Fetches the records up to `to` from sealed sinks, and adopts them under the reserved token.
+    /// During a promotion, fetches the missing records up to `to` from other regions' sealed sinks, and appends them
+    /// under `token`, which is reserved for the new holder.
     pub async fn fetch_tail(
         &mut self,
         token: Token,
@@ -260,7 +269,8 @@ impl Follower {
             self.avoided_until.clear();
         }
         self.avoided_until.retain(|_, until| *until > now);
-        // The probe detects a cut link within a second; a fetch would take three to time out.
+        // Skip regions that fail the reachability probe, which detects a broken link within a second. A fetch would
+        // take three seconds to time out.
         let is_usable = |region: &&RegionName| {
             !self.avoided_until.contains_key(*region)
                 && self.regions.is_reachable(self.sink.scope(), region)

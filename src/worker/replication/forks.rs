@@ -25,7 +25,7 @@ pub struct FetchedForks {
     pub failed_regions: BTreeMap<RegionName, String>,
 }
 
-/// The reason why the fetched forks are not the reviewed ones.
+/// Why the fetched forks cannot be confirmed to be the ones that the user reviewed before ordering a merge.
 #[derive(Debug, thiserror::Error)]
 pub enum ForkReviewError {
     #[error("the forks have changed since they were reviewed")]
@@ -36,7 +36,7 @@ pub enum ForkReviewError {
 }
 
 impl FetchedForks {
-    /// Returns the records if the forks still have the digest that was reviewed.
+    /// Returns the forks' records if the forks still have the digest that they had when the user reviewed them.
     pub fn into_reviewed_records(
         self,
         reviewed_digest: Hash,

@@ -28,7 +28,8 @@ use std::time::Duration;
 /// Sets a worker's address in the network layer, or removes it if given `None`.
 pub type SetAddress = Box<dyn Fn(u64, Option<PeerTarget>) + Send + Sync>;
 
-/// Set in a worker's number to select its file transfer connection.
+/// Setting this bit in a worker's peer number selects the separate connection that is used for file transfers to that
+/// worker.
 const BULK_CONNECTION_BIT: u64 = 1 << 63;
 
 /// A failure to copy records or rows from other regions.
@@ -62,7 +63,7 @@ pub struct Regions {
 #[derive(Default)]
 struct AddressBook {
     workers: BTreeMap<u64, Worker>,
-    /// The number of the worker that serves each scope in each region.
+    /// The peer number of the worker that serves each scope in each region.
     by_scope: BTreeMap<(ScopeId, RegionName), u64>,
     /// When data from each region's primary last arrived.
     last_arrival: BTreeMap<RegionName, BootTime>,
@@ -71,14 +72,15 @@ struct AddressBook {
 
 struct Worker {
     region: RegionName,
-    /// The worker id in its certificate.
+    /// The worker's id, as it appears in the worker's certificate.
     id: String,
     monitor: PathMonitor,
 }
 
 impl AddressBook {
-    /// Registers a scope's worker and returns its number, which is assigned on first use. Also returns the number of
-    /// the worker that it replaces, if that worker has no scope left and was removed.
+    /// Registers the worker that serves a scope, and returns the worker's peer number, which is assigned on first use.
+    /// If this leaves the scope's previous worker without any scope, that worker is removed and its number is returned
+    /// too.
     fn register(&mut self, scope: &ScopeId, peer: &DirectivePeer) -> (u64, Option<u64>) {
         let mut known = self.workers.iter();
         let known = known.find(|(_, it)| it.region == peer.region && it.id == peer.worker);
@@ -230,7 +232,8 @@ impl Regions {
         }
     }
 
-    /// Records that this process was stalled for `span`, so that the time does not count as silence of its peers.
+    /// Records that this process was paused for `span`, so that other workers are not considered unresponsive for that
+    /// time.
     pub fn record_stall(&self, span: Duration) {
         let AddressBook { workers, last_arrival, .. } = &mut *self.address_book();
         workers.values_mut().for_each(|known| known.monitor.record_stall(span.into()));

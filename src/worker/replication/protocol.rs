@@ -26,13 +26,14 @@ pub const FETCH: u8 = 3;
 pub const TAIL: u8 = 4;
 pub const FORKS: u8 = 5;
 pub const ROWS: u8 = 6;
-/// Exchanges coverage summaries (`coverage/exchange.rs`).
+/// The request kind for exchanging summaries of which trade ids each region has (`coverage/exchange.rs`).
 pub const COVERAGE: u8 = 9;
-/// Searches the event log for trades by id.
+/// The request kind for fetching trades by id from another region's event log.
 pub const TRADES: u8 = 10;
-/// Compares a part of a scope's rows (`scope/validation.rs`).
+/// The request kind for comparing a part of a scope's rows with another region's copy (`scope/validation.rs`).
 pub const COMPARE_ROWS: u8 = 11;
-/// Shares the venues' responses with another region (`coverage/facts.rs`).
+/// The request kind for fetching what the venues have told another region about each source, such as its latest trade
+/// and skipped ids (`coverage/facts.rs`).
 pub const FACTS: u8 = 12;
 
 /// Size limit for the records in one response. The frame limit is 16 MiB.
@@ -60,7 +61,7 @@ pub struct FetchRequest {
 #[serde(deny_unknown_fields)]
 pub struct TailRequest {
     pub scope: ScopeId,
-    /// The responding sink must be sealed under this token, because only then is its tail final.
+    /// The responding sink must be sealed under this fencing token, because only then can it gain no further records.
     pub token: Token,
     pub after: Position,
 }
@@ -81,7 +82,8 @@ pub struct RowsRequest {
     pub copy: Option<(u64, String)>,
 }
 
-/// The header of a page of rows. It is followed by the header of the record at `at`, and then by the rows.
+/// The header of one page of a row snapshot. In the response it is followed by the header of the record at position
+/// `at`, and then by the rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowsHead {
     pub copy: u64,
@@ -98,12 +100,12 @@ pub struct SinkHead {
     pub region: RegionName,
     pub end: Position,
     pub rows: u64,
-    /// When the sink's last record was sealed.
+    /// When the writer closed the batch that is the sink's last record.
     pub sealed_at: WallTime,
     pub highest: Token,
     /// The responder's wall clock.
     pub wall: WallTime,
-    /// The oldest record that the sink still has. Set only if the requester needs older ones.
+    /// The sequence number of the oldest record that the sink still has. Set only if the requester needs older records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest: Option<u64>,
 }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Serves calls that a higher layer defines.
+/// Handles the kinds of data port request that modules outside `replication` define.
 #[async_trait]
 pub trait CallHandler: Send + Sync + 'static {
     /// Responds to a worker's call. A call about a scope must pass [`DataService::authorize`].
@@ -36,7 +36,7 @@ pub trait CallHandler: Send + Sync + 'static {
     ) -> Result<Bytes, ServiceError>;
 }
 
-/// Serves streams that a higher layer defines.
+/// Handles the kinds of data port stream that modules outside `replication` define.
 #[async_trait]
 pub trait StreamHandler: Send + Sync + 'static {
     /// Serves a worker's stream until it ends. A request about a scope must pass [`DataService::authorize`].

@@ -37,7 +37,8 @@ impl Peers for InProcessPeers {
     }
 }
 
-/// Returns the west's peer directory, connected to an east service that shuts down on `stop`.
+/// Returns the western region's directory of peers, connected to a data service in the eastern region that shuts down
+/// on `stop`.
 fn regions(host: &Host, east: &CandleSink, stop: &CancellationToken) -> Arc<Regions> {
     let known = session();
     known.direct(vec![Directive { peers: vec![peer(WEST)], ..directive(None) }]);

@@ -1,4 +1,4 @@
-//! A conflict between two payloads with the same trade id, and its resolution.
+//! A conflict between two trades that have the same id but different contents, and its resolution.
 
 use crate::ingest::model::Trade;
 use cryptorun_core::types::time::WallTime;
@@ -12,11 +12,11 @@ pub struct Conflict {
     pub found_at: WallTime,
 }
 
-/// The rule that chose between the payloads; a later variant overrules an earlier one. Variants are serialized by
-/// index.
+/// The rule that chose between two conflicting versions of a trade. A variant listed later overrules one listed
+/// earlier. Variants are serialized by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Decider {
-    /// Nothing was chosen: each region keeps its payload, and users review the conflict.
+    /// Neither version was chosen: each region keeps its own version of the trade, and users review the conflict.
     ManualReview,
     Timestamp,
     PrimaryRegion,
@@ -24,7 +24,7 @@ pub enum Decider {
 }
 
 impl Conflict {
-    /// Returns whether `kept` replaces the other payload everywhere.
+    /// Returns whether a version was chosen, so that `kept` replaces `other` in every region.
     pub fn is_decided(&self) -> bool {
         self.decided_by != Decider::ManualReview
     }

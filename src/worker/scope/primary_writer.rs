@@ -35,7 +35,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How long the scope stays reserved for this worker after it releases the lease in a planned shutdown.
 const RESERVE_AFTER_RELEASE: Millis = Millis::secs(60);
-/// How long to wait before resuming after a barrier that an earlier run of the writer left.
+/// If the writer starts and finds that the log ends with its own barrier (the record that stops writing before a
+/// handover), it waits this long before it resumes writing.
 const RESUME_AFTER: Duration = Duration::from_secs(30);
 /// How often the lease and the directive are checked without a notification, because a deadline may have passed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -61,7 +62,8 @@ pub struct PrimaryWriter<'a, T: TierWriter> {
     token: Token,
     opened_at: WallTime,
     drained: Option<DrainState>,
-    /// The promotion whose drain has ended with a resume, by timeout or by directive. That drain is not started again.
+    /// The promotion for which this writer stopped writing and then resumed, after a timeout or on a directive. The
+    /// writer does not stop for that promotion again.
     abandoned_drain: Option<PromotionId>,
     /// Forks that are being fetched for a merge.
     fork_fetch: Option<ForkFetch<T::ForkData>>,
@@ -91,7 +93,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
             self.fork_pending_rows().await;
         }
         self.tier.end();
-        // After a failure the batch stays due, so that a writer that keeps failing is seen as stalled.
+        // After a failure, keep the write deadline, so that the cluster sees a writer that keeps failing as stalled.
         if !matches!(end, EpochEnd::Failed(_)) {
             self.context.status.send_modify(|status| status.write_deadline = None);
             let scope = self.context.sink.scope();
@@ -112,7 +114,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         if self.context.sink.view().last.is_none_or(|last| last.token != token) {
             self.write(BatchKind::EpochStart, PendingWrite::default()).await?;
         } else if self.last_kind() == Some(BatchKind::Barrier) {
-            // The directive, checked below, decides whether the writer resumes or hands over.
+            // The log ends with this token's barrier, so writing is paused for a handover. The directive, which is
+            // checked below, decides whether the writer resumes or hands over.
             self.context.status.send_modify(|status| status.write_deadline = None);
             self.drained = Some(DrainState {
                 barrier: self.context.sink.view().end,
@@ -195,7 +198,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     fn action_for(&self, directive: &Directive) -> WriterAction {
         match &directive.want {
             Want::Primary { token, .. } if *token == self.token => WriterAction::Write,
-            // The directive predates this grant; the lease alone permits writing.
+            // This directive is older than the current lease, so it is ignored: holding the lease is enough to write.
             Want::Primary { token, .. } | Want::Replica { token, .. } if *token < self.token => {
                 WriterAction::Write
             }
@@ -208,7 +211,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         }
     }
 
-    /// Starts fetching the forks in the background, once per order.
+    /// Starts fetching the forks for a merge order in the background, unless that order has already been handled or
+    /// started.
     fn start_fork_fetch(&mut self, order: Order, directive: &Directive) {
         let last_merge =
             self.context.status.borrow().last_merge.as_ref().map(|last_merge| last_merge.order);
@@ -292,8 +296,9 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         Ok(())
     }
 
-    /// Stops input, writes the remaining rows in the barrier, and reports it immediately. Rows and barrier share one
-    /// record, because a second record would reach the replicas a round trip later.
+    /// Prepares for a handover: stops taking input, writes the remaining rows in a barrier (the token's final record),
+    /// and reports the barrier to the cluster immediately. The rows go into the barrier itself, because a second record
+    /// would reach the replicas a round trip later.
     async fn drain(
         &mut self,
         promotion: Option<PromotionId>,
@@ -313,7 +318,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         Ok(())
     }
 
-    /// Resumes writing after a barrier, if the directive says so or the drain's deadline has passed.
+    /// Resumes writing after a pause for a handover, if the directive says so or the handover's deadline has passed.
     async fn resume_if_due(&mut self, is_ordered: bool) -> Result<(), TierError> {
         let now = self.context.platform.clock.boot();
         if self.drained.as_ref().is_some_and(|drained| is_ordered || now >= drained.resume_at) {
@@ -324,7 +329,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         Ok(())
     }
 
-    /// Drains and releases the lease for a planned shutdown. The scope stays reserved for `RESERVE_AFTER_RELEASE`.
+    /// For a planned shutdown, writes the remaining rows and releases the lease. The scope stays reserved for this
+    /// worker for `RESERVE_AFTER_RELEASE`.
     async fn release(&mut self) -> Result<EpochEnd, TierError> {
         if self.drained.is_none() {
             self.drain(None, RESERVE_AFTER_RELEASE).await?;
@@ -335,8 +341,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         Ok(EpochEnd::Released)
     }
 
-    /// Saves the rows that were pending when the lease ended in a fork, where they are counted but never visible. Their
-    /// events remain in the event log.
+    /// Saves the rows that were still unwritten when the lease ended. They go into a fork, where they are counted but
+    /// never served. The events that they were built from remain in the event log.
     async fn fork_pending_rows(&mut self) {
         let before = self.watermark();
         let pending = self.tier.reader().and_then(|it| it.pending_rows(before)).unwrap_or_default();
@@ -418,8 +424,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
 async fn hand_over(context: &ScopeContext, over: &HandOver) -> EpochEnd {
     match context.hand_over(over).await {
         Some(ReleaseOutcome::Committed | ReleaseOutcome::Unknown) => EpochEnd::HandedOver,
-        // `None`: the barrier is no longer the chain's end, or the lease is not held. `Refused`: the next renewal lists
-        // the lease again if it is still valid, and a new run of the writer resumes.
+        // `None` means that the log no longer ends with the barrier, or that the lease is not held. After `Refused`,
+        // the next session renewal returns the lease again if it is still valid, and the restarted writer resumes.
         None | Some(ReleaseOutcome::Refused(_)) => EpochEnd::DirectiveChanged,
     }
 }

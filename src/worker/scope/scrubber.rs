@@ -44,7 +44,7 @@ impl Scrubber {
         let mut view = self.sink.watch();
         while view.wait_for(|view| view.degraded.is_some()).await.is_ok() {
             sleep(RETRY_INTERVAL).await;
-            drop(self.sink.ensure_stored().await); // The sink reports the failure.
+            drop(self.sink.ensure_stored().await); // The error can be ignored here, because the sink marks itself as degraded.
         }
     }
 
@@ -86,7 +86,8 @@ impl Scrubber {
         let findings = self.sink.findings();
         let was_reported = findings.damage(StoredPart::Store).is_some();
         let Some(mut fault) = self.sink.examine_store().await? else {
-            // Rebuild if the connection in use has reported damage that a fresh connection does not detect.
+            // The check found no damage through its own fresh SQLite connection. Rebuild the store anyway if the
+            // connection in use has reported damage.
             return if was_reported { self.rebuild().await } else { Ok(()) };
         };
         findings.found(StoredPart::Store, fault.cause());

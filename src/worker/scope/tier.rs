@@ -39,22 +39,24 @@ pub struct PendingWrite {
     pub count: u32,
     /// All input up to and including this time has been processed.
     pub watermark: WallTime,
-    /// The record's completeness proofs; `None` repeats those of the previous record.
+    /// For each source, how far its trades are complete once this record is written. `None` repeats the values of the
+    /// previous record.
     pub proofs: Option<Arc<Proofs>>,
     /// The event log position to acknowledge once the rows are visible.
     pub acknowledge_up_to: LogOffset,
 }
 
-/// The outcome of merging fork rows.
+/// The outcome of merging the rows of forks into the scope's log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ForkMergeResult {
     pub fates: Fates,
-    /// The number of events that were missing before the merge.
+    /// The number of missing events that the merge recovered.
     pub gained: u64,
 }
 
 impl ForkMergeResult {
-    /// Counts a fork row as merged if it supplied `gained` missing events, or as a duplicate if it supplied none.
+    /// Counts a fork row as merged if it supplied any missing events (`gained` is their number), and as a duplicate
+    /// otherwise.
     pub fn count_row(&mut self, gained: u64) {
         self.gained += gained;
         self.fates += match gained {
@@ -81,7 +83,8 @@ pub trait TierWriter: Send + 'static {
     /// watermark.
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError>;
 
-    /// Serves this region's readers without a lease, until the cluster is reachable again.
+    /// While this region is cut off from the cluster, keeps serving the region's own readers without a lease. Returns
+    /// when the cluster is reachable again.
     async fn run_isolated(&mut self, context: &ScopeContext, stop: &CancellationToken) {
         stop.run_until_cancelled(context.session.heard()).await;
     }
@@ -119,7 +122,8 @@ pub trait EventReader: Send {
     /// Returns whether changed rows remain that did not fit into one record.
     fn has_backlog(&self) -> bool;
 
-    /// Returns the rows that an expired lease leaves unwritten, unless the event log is enough to restore them.
+    /// Returns the rows that are still unwritten when the lease ends, or `None` if the event log alone is enough to
+    /// restore them.
     fn pending_rows(&mut self, before: WallTime) -> Option<PendingWrite>;
 
     /// Acknowledges the events up to `up_to`, whose rows are now visible.
@@ -132,7 +136,8 @@ pub trait EventReader: Send {
 /// A tier whose forks hold rows that can be merged back.
 #[async_trait]
 pub trait ForkMerger<F>: Send {
-    /// Fetches the forks of this region and of `others`. Fails unless they still have the digest that was reviewed.
+    /// Fetches the forks of this region and of the regions in `others`. Fails if the forks have changed since the user
+    /// reviewed them, as shown by `reviewed_digest`.
     fn gather(
         &self,
         context: &ScopeContext,
@@ -144,8 +149,8 @@ pub trait ForkMerger<F>: Send {
     async fn merge_fork(&mut self, forked: &F) -> Result<ForkMergeResult, TierError>;
 }
 
-/// A tier that also writes maintenance and import records. These are never part of a barrier, because other regions may
-/// need a long time to copy the files that they refer to.
+/// A tier that also writes records for maintenance and imports. That work is never put into a barrier, the final record
+/// before a handover, because other regions may need a long time to copy the files that it refers to.
 #[async_trait]
 pub trait Maintenance: Send {
     /// Returns the next compaction, correction or removal of a lost file.

@@ -36,20 +36,22 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// The validation interval while an integrity check fails, and after a partition until the copy is verified.
+/// The interval between validations while an integrity check is failing, and after a network partition until this
+/// region's copy is verified.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The validation interval once a minute of retries has not cleared a fault.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const QUICK_RETRIES: u32 = 30;
-/// A worker that starts this soon after a fork merge also enables enhanced alerting.
+/// A worker that starts within this time after forks were merged also turns on enhanced alerting, in which checks run
+/// more often and a failure pages.
 const RECENT_MERGE: Millis = Millis::mins(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The checks of one tier's copy.
+/// The integrity checks that a tier runs on this region's copy of a scope.
 #[async_trait]
 pub trait Validator: Send + Sync + 'static {
-    /// Checks recent data and unresolved findings, repairs what it can, and records the results. Returns false
-    /// if a reachable region could not be compared with yet.
+    /// Checks recent data and any known unrepaired damage, repairs what it can, and records the results. Returns false
+    /// if the data could not yet be compared with a region that is reachable.
     async fn validate(&self) -> bool;
 
     /// Checks all stored data once, throttled with `scrub_pace::rest_after`.
@@ -66,7 +68,7 @@ pub trait Validator: Send + Sync + 'static {
     /// Responds to another region's [`PeerRegions::compare`].
     async fn handle_comparison(&self, request: &[u8]) -> Result<Bytes, ServiceError>;
 
-    /// Adds tier-specific fields to a report.
+    /// Adds the tier's own fields to the scope's status report to the cluster.
     async fn extend_report(&self, report: &mut ScopeReport);
 }
 
@@ -84,7 +86,7 @@ struct CheckState {
     /// Failures that have not been reported yet. A failure that is repaired immediately must still reach the audit log.
     unreported: BTreeMap<Check, CheckResult>,
     validated: Option<ValidationProgress>,
-    /// Checks that fail while their findings have unrepaired damage.
+    /// Checks that each fail for as long as the associated [`Findings`] list unrepaired damage.
     watched: Vec<(Check, Findings)>,
     enhanced: Option<EnhancedAlerting>,
 }
@@ -98,7 +100,7 @@ impl CheckResults {
         Arc::new(Self { scope, region, metrics, state: Mutex::default() })
     }
 
-    /// Records a result. Logs and counts a failure when it begins.
+    /// Records a check's result. A failure is logged and counted only when the check starts to fail.
     pub fn set(&self, check: Check, result: CheckResult) {
         let (scope, fails) = (&self.scope, result.is_failure());
         let mut state = self.state();
@@ -132,8 +134,8 @@ impl CheckResults {
         self.state().latest.clone()
     }
 
-    /// Adds the results to a report. Includes only the checks that the cluster version supports, so that nodes of
-    /// different releases draw the same conclusions.
+    /// Adds the check results to the scope's status report. Includes only the checks that the cluster version supports,
+    /// so that control nodes of different releases draw the same conclusions.
     pub fn report(&self, report: &mut ScopeReport, session: &SessionState) {
         self.refresh();
         let mut state = self.state();
@@ -167,7 +169,8 @@ impl CheckResults {
         self.metrics.enhanced_alerting.set(labels, f64::from(u8::from(enhanced.is_some())));
     }
 
-    /// Counts a validation towards the end of enhanced alerting.
+    /// Records one validation's outcome for enhanced alerting, the period of closer checking that ends after several
+    /// consecutive passes.
     fn count_validation(&self, is_compared: bool) {
         let is_failing =
             self.latest().iter().any(|(check, it)| check.is_about_integrity() && it.is_failure());
@@ -187,7 +190,7 @@ impl CheckResults {
     }
 }
 
-/// Returns the `check` label under which failures are counted.
+/// Returns the value of the `check` metric label under which this check's failures are counted.
 fn error_label(check: Check) -> Option<&'static str> {
     match check {
         Check::Writable => None,
@@ -250,7 +253,7 @@ impl ValidationSchedule {
                     self.results.set_enhanced(Some(EnhancedAlerting::default()));
                     break;
                 }
-                // The first report after a partition must not claim that the copy is verified.
+                // The first status report after a network partition must not claim that this region's copy is verified.
                 if self.session.is_cut_off() {
                     (validated.is_current, retries) = (false, 0);
                     self.results.state().validated = Some(validated);
@@ -288,7 +291,8 @@ impl DivergenceDetector {
         Self { was_cut_off: false, fork_bytes, merged_at: None }
     }
 
-    /// Returns whether the region has rejoined, stored a fork or learned of a merge since the last call.
+    /// Returns whether, since the last call, this region has reconnected after being cut off, stored a fork, or learned
+    /// that forks were merged.
     fn needs_enhanced_alerting(&mut self, sink: &Sink, session: &SessionState) -> bool {
         if session.is_cut_off() {
             // A starting worker that has never reached the cluster does not count as having been cut off.
@@ -338,7 +342,7 @@ impl PeerRegions {
         Some(directive.members.len().saturating_sub(1).max(directive.peers.len()))
     }
 
-    /// Returns the result of a comparison that no region took part in.
+    /// Returns the check result to report when no other region could be compared with.
     pub fn inconclusive(&self, is_catching_up: bool) -> CheckResult {
         CheckResult::Inconclusive(String::from(match self.count() {
             Some(0) => "no other region keeps this scope",

@@ -1,4 +1,5 @@
-//! The bincode encoding of messages between workers, and of the proofs in a record.
+//! The bincode encoding of messages between workers, and of the per-source completeness information (`Proofs`) in a log
+//! record.
 
 use bytes::Bytes;
 use cryptorun_platform::net::ServiceError;

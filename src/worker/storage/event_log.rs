@@ -70,8 +70,8 @@ pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// more than half of the size limit.
 pub const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The first cluster version in which trades are stored with their provenance, because no older binary needs to open
-/// the log.
+/// The first cluster version in which each trade is stored with the route by which it arrived (its provenance). Older
+/// binaries cannot read such records, and from this version on none of them needs to open the log.
 pub const PROVENANCE_SINCE: u32 = 3;
 
 /// Interval between attempts to reopen the log on a full disk.
@@ -83,9 +83,10 @@ const READ_BYTES: usize = 1 << 20;
 /// The maximum number of events per sync.
 const BATCH_EVENTS: usize = 1_024;
 
-/// Minimum interval between appends at low volume. One sync per event, with the wakeups that it causes, would use ten
-/// times the CPU of everything else. An event after an idle period is not delayed. The interval is shorter than that
-/// between two reads of a venue's socket, so the events of one read are stored immediately.
+/// The minimum interval between appends when few events arrive. One sync per event, with the wakeups that it causes,
+/// would use ten times as much CPU as the rest of the worker. An event after an idle period is not delayed. The
+/// interval is shorter than the time between two reads of a venue's socket, so the events of one read are stored
+/// immediately.
 const MIN_APPEND_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
@@ -144,7 +145,7 @@ struct Inner {
     log: Mutex<SegmentedLog>,
     summary: Arc<Mutex<LogSummary>>,
     segment_starts: Mutex<SegmentStarts>,
-    /// Whether trades are stored with their provenance, which older binaries cannot read.
+    /// Whether each trade is stored with the route by which it arrived, in a format that older binaries cannot read.
     stores_provenance: AtomicBool,
     status: Mutex<Status>,
     /// Notified when there are new events to read.
@@ -152,7 +153,7 @@ struct Inner {
     /// Notified when space may have been freed.
     space_freed: Notify,
     findings: Findings,
-    /// Set if damage may have destroyed trades that the coverage record still lists.
+    /// Set if damage to the log may have destroyed trades that `coverage.json` still lists as received.
     has_lost_events: AtomicBool,
 }
 
@@ -185,7 +186,8 @@ impl EventLog {
             }
         };
         let log = open_log(&disk, &settings, &driver, &summary, &findings, visit)?;
-        // An earlier process may have stopped before it searched for the lost trades.
+        // A leftover `.damaged` file also counts, because an earlier process may have stopped before it worked out
+        // which trades were lost.
         let names = disk.list(&settings.dir).unwrap_or_default();
         let has_lost_events = names.iter().any(|name| name.ends_with(".damaged"))
             || findings.damage(StoredPart::EventLog).is_some();
@@ -212,12 +214,13 @@ impl EventLog {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Returns the resume point of every source that the log has ever seen.
+    /// Returns, for every source that the log has ever seen, the point at which its feed should resume.
     pub fn all_resume_points(&self) -> BTreeMap<Source, ResumePoint> {
         lock(&self.inner.summary).resume.clone()
     }
 
-    /// Visits the events of the two newest segments, which include a full segment unless only one exists. Blocks.
+    /// Calls `on_event` for each event in the two newest segments. Two are read because the newest may be almost empty.
+    /// Blocks.
     pub fn for_each_recent_event(
         &self,
         mut on_event: impl FnMut(FeedEvent),
@@ -246,14 +249,15 @@ impl EventLog {
         self.inner.log().first_segment()
     }
 
-    /// Returns, per source, the trade id after which the log has deleted nothing. Empty if no segment was deleted.
-    /// Blocks.
+    /// Returns, for each source, a trade id such that the log has not deleted any later trade. The map is empty if no
+    /// segment was ever deleted. Blocks.
     pub fn complete_after(&self) -> Result<BTreeMap<Source, u64>, EventLogError> {
         let log = self.inner.log();
         if log.first_segment() == 0 {
             return Ok(BTreeMap::new()); // Nothing was ever deleted.
         }
-        // A segment's summary can lag by one batch. Use the second segment's, since the first holds that batch.
+        // The summary at the start of a segment may omit the last batch before it. Use the summary of the second-oldest
+        // segment, because a batch omitted there is still stored in the oldest.
         let segment = (log.first_segment() + 1).min(log.current_segment());
         let at = LogOffset { segment, offset: 0 };
         let mut before = LogSummary::default();
@@ -275,7 +279,8 @@ impl EventLog {
         Ok((events, next))
     }
 
-    /// Stores trades with their provenance from now on. Call only once no older binary needs to open the log.
+    /// From now on, stores each trade with the route by which it arrived. Call this only once no older binary needs to
+    /// open the log.
     pub fn enable_provenance(&self) {
         self.inner.stores_provenance.store(true, Ordering::Relaxed);
     }
@@ -323,8 +328,9 @@ impl EventLog {
         Ok(stored)
     }
 
-    /// Checks that the disk accepts writes by syncing a small record. Called for each renewal. Fails without writing on
-    /// a full disk, where the rest of the segment is reserved for acknowledgements, which free space.
+    /// Checks that the disk accepts writes by syncing a small record. Called for each session renewal. On a full disk
+    /// this fails without writing, because the rest of the segment is reserved for consumers' acknowledgements, which
+    /// free space.
     #[boxed]
     pub async fn probe_disk(&self) -> Result<(), EventLogError> {
         let log = self.inner.log();
@@ -365,7 +371,8 @@ impl EventLog {
     /// Removes a consumer permanently, so that it no longer prevents the deletion of events.
     pub fn remove_consumer(&self, name: &str) {
         lock(&self.inner.summary).acknowledged.remove(name);
-        // The removal becomes durable with the summary at the start of the next segment.
+        // The consumer's removal becomes durable when the next segment starts, because each segment begins with a list
+        // of the consumers.
         self.inner.delete_acknowledged(self.inner.settings.retention);
     }
 
@@ -437,7 +444,7 @@ impl EventLog {
 
     /// Reopens the segment log once the disk has space. A segment log fails permanently if a sync finds the disk full.
     async fn reopen(&self) -> Result<(), EventLogError> {
-        let _ = self.inner.log().close().await; // Its error is the reason for reopening.
+        let _ = self.inner.log().close().await; // Ignore the error: the log has already failed, which is why it is reopened.
         loop {
             tokio::time::sleep(FULL_DISK_RETRY_INTERVAL).await;
             let inner = &self.inner;
@@ -445,7 +452,7 @@ impl EventLog {
             match open_log(disk, settings, driver, summary, findings, |_| {}) {
                 Ok(log) => {
                     *lock(&inner.log) = log;
-                    inner.events_appended.notify_waiters(); // The failed batch may have reached the disk.
+                    inner.events_appended.notify_waiters(); // Wake the readers, because the batch whose append failed may still have reached the disk.
                     return Ok(());
                 }
                 Err(SegmentOpenError::Full { .. }) => {}
@@ -519,7 +526,8 @@ fn open_log(
         sync: settings.sync,
         record_version: codec::VERSION,
         at_segment_start: Some(write_summary),
-        // Each segment starts with the summary, so a full replay is unnecessary.
+        // Each segment starts with a summary of the state before it, so only the newest part of the log needs to be
+        // replayed.
         replay: Replay::Newest,
         ..Settings::new(settings.owner)
     };

@@ -27,7 +27,7 @@ pub enum StoredPart {
 }
 
 impl StoredPart {
-    /// The parts of a scope's copy.
+    /// The kinds of stored data that belong to one scope.
     pub const OF_SCOPE: [Self; 7] = [
         Self::Store,
         Self::BatchLog,
@@ -37,7 +37,7 @@ impl StoredPart {
         Self::TableLog,
         Self::Checkpoint,
     ];
-    /// The parts that all scopes of a worker share.
+    /// The kinds of stored data that all scopes of a worker share.
     pub const OF_WORKER: [Self; 2] = [Self::EventLog, Self::Coverage];
 
     /// Returns the label in metrics and logs.
@@ -67,8 +67,8 @@ pub struct Findings {
 struct State {
     /// The cause of each part's unrepaired damage.
     unrepaired: BTreeMap<StoredPart, String>,
-    /// Damage that no check has reported yet. Even if repaired immediately, it must fail the check once to reach the
-    /// audit log.
+    /// The cause of damage that no integrity check has reported yet. Even damage that is repaired immediately must fail
+    /// the check once, so that it reaches the audit log.
     unreported: Option<String>,
     repairs: BTreeMap<StoredPart, u64>,
 }
@@ -93,12 +93,12 @@ impl Findings {
         self.count_repairs(part, 1);
     }
 
-    /// Counts repairs that have their own check and log line.
+    /// Adds to a part's repair count without logging anything, for repairs that the caller checks and logs itself.
     pub fn count_repairs(&self, part: StoredPart, repairs: u64) {
         *lock(&self.state).repairs.entry(part).or_default() += repairs;
     }
 
-    /// Withdraws a finding whose damage has gone without a repair.
+    /// Forgets a part's recorded damage when the damage has disappeared without a repair.
     pub fn dismiss(&self, part: StoredPart) {
         lock(&self.state).unrepaired.remove(&part);
     }
@@ -113,7 +113,8 @@ impl Findings {
         lock(&self.state).repairs.get(&part).copied().unwrap_or(0)
     }
 
-    /// Returns a failure that lists every unrepaired damage. Damage that was repaired since the last call fails once.
+    /// Returns the integrity check's result: a failure that lists all unrepaired damage, if there is any. Damage that
+    /// was found and repaired since the last call also gives a failure, once.
     pub fn take_result(&self) -> CheckResult {
         let mut state = lock(&self.state);
         let unseen = state.unreported.take();

@@ -16,7 +16,8 @@ pub fn folder(scope: &ScopeId) -> PathBuf {
     PathBuf::from(format!("{}-{}", scope.tier, scope.group))
 }
 
-/// Removes every consumer that is not `configured`, unless its scope was writing in isolation.
+/// Removes the event log consumer of every scope that is not `configured`, unless that scope was being written without
+/// a lease while the region was cut off.
 pub fn remove_unconfigured_consumers(
     log: &EventLog,
     disk: &dyn Disk,

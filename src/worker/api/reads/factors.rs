@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const TASK_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Ratio of the pause after a computation to the computation's duration.
+/// After computing the factors, the task pauses for this many times as long as the computation took.
 const PAUSE_FACTOR: u32 = 4;
 
 #[derive(Deserialize)]
@@ -56,12 +56,12 @@ enum Order {
     #[default]
     Desc,
     Asc,
-    /// The largest absolute value first.
+    /// Sorts by absolute value, largest first.
     Abs,
 }
 
 struct FactorSnapshot {
-    /// Includes the position and table versions that the rows were computed from.
+    /// The response metadata, including the log position and table versions that the rows were computed from.
     origin: DataOrigin,
     reader: CandleReader,
     history: Option<TableSnapshot>,

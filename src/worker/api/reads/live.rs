@@ -33,7 +33,7 @@ pub struct StreamQuery {
     after: Option<String>,
 }
 
-/// An event to send, and the cursor advance that goes with it. Either may be absent.
+/// A server-sent event, and the update to the stream's resume cursor that goes with it. Either may be absent.
 type Step = (Option<Event>, Option<CursorAdvance>);
 
 pub(in crate::api) async fn stream(
@@ -69,12 +69,14 @@ pub(in crate::api) async fn stream(
         parts.push(stream::unfold(watch, TradeWatch::step).boxed());
     }
     parameters::ensure_known(&selection, api.known_sources(&peer, None))?;
-    // End the response when either substream ends, so that trades or candles never stop unnoticed.
+    // End the response as soon as either the trade stream or the candle stream ends, so that neither stops without the
+    // client noticing.
     let parts = parts.into_iter().map(|part| part.map(Some).chain(stream::iter([None])));
     let steps = stream::select_all(parts)
         .scan((), |(), steps| std::future::ready(steps))
         .flat_map(stream::iter);
-    // Send an id without data first. Clients see no event, but can resume a stream that has sent nothing else.
+    // First send an event that has an id but no data. Clients do not display it, but the id lets them resume even if
+    // the stream sends nothing else.
     let events = stream::iter([(Some(Event::default()), None)]).chain(steps).filter_map(
         move |(event, progress): Step| {
             progress.inspect(|progress| cursor.advance(*progress));

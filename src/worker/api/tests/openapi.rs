@@ -41,7 +41,7 @@ const TEXT: Content = |_| json!({ "text/plain": {} });
 const OBJECT: Content = |_| json!({ "application/json": { "schema": { "type": "object" } } });
 const OBJECTS: Content = |_| json!({ "application/json": { "schema": { "type": "array", "items": { "type": "object" } } } });
 
-/// Method, path, parameters (`!` marks a required one), response and summary.
+/// Each route's method, path, parameters (`!` marks a required one), response content and summary.
 #[rustfmt::skip]
 const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("get", "/v1/data/candles", "symbols venues interval since until limit at format group", rows::<DataCandles>,

@@ -26,7 +26,7 @@ pub(super) async fn get<T: DeserializeOwned>(lab: &TestWorkers, region: &str, pa
     serde_json::from_str(&text).unwrap()
 }
 
-/// Returns the candles of an interval, after checking each complete one against the venue's list.
+/// Fetches the candles of an interval, and asserts that each candle marked complete matches the fake venue's trades.
 pub(super) async fn candles(lab: &TestWorkers, interval: &str, minutes: u64) -> DataCandles {
     let found: DataCandles =
         get(lab, WEST, &format!("/v1/data/candles?interval={interval}&since=30d")).await;
@@ -42,7 +42,8 @@ async fn factors(lab: &TestWorkers) -> FactorRow {
     get::<DataFactors>(lab, WEST, "/v1/data/factors").await.rows.remove(0)
 }
 
-/// Starts three workers that follow `BTC`, and runs them for `seconds` with trades of `pairs`.
+/// Starts three workers that subscribe to `BTC`, and runs them for `seconds` while the fake venue issues trades for
+/// `pairs`.
 pub(super) async fn started(seconds: u64, pairs: &[&str]) -> TestWorkers {
     let workers = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     workers.run(seconds, pairs).await;
@@ -53,7 +54,7 @@ fn qualities(rows: &[DataCandle]) -> Vec<&str> {
     rows.iter().map(|row| row.quality.unwrap().as_str()).collect()
 }
 
-/// Returns the age in seconds that each route reports.
+/// Returns the age of the data, in seconds, as each of the read routes reports it.
 async fn ages(lab: &TestWorkers) -> [u64; 6] {
     let coverage: Vec<SourceCoverage> = get(lab, WEST, "/v1/data/coverage").await;
     [
@@ -67,7 +68,8 @@ async fn ages(lab: &TestWorkers) -> [u64; 6] {
     .map(|age| age.0 / 1000)
 }
 
-/// Imports trades with the ids below the first live one, or reverts that import, and waits for its candles.
+/// Runs import `number` with the given `trades`, or reverts that import if `trades` is `None`. Then waits for the
+/// candles to be rebuilt.
 pub(super) async fn import(lab: &TestWorkers, number: u64, trades: Option<&[Trade]>) {
     run_import_job(lab, import_work(number, trades), 30, &[BTC]).await;
 }
@@ -84,7 +86,7 @@ fn import_work(number: u64, trades: Option<&[Trade]>) -> ImportJob {
     ImportJob::Batch(ImportBatch { groups, note: Some(note), ..ImportBatch::default() })
 }
 
-/// Submits a job to the table writer, runs the lab for `seconds`, and checks that the job succeeded.
+/// Submits an import job to the table writer, runs the workers for `seconds`, and checks that the job succeeded.
 async fn run_import_job(lab: &TestWorkers, work: ImportJob, seconds: u64, pairs: &[&str]) {
     let (reply_tx, reply_rx) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().copier.imports.add(work, reply_tx).unwrap();
@@ -157,7 +159,7 @@ async fn quiet_pair_is_fresh_only_while_the_venue_responds() {
 #[tokio::test(start_paused = true)]
 async fn ids_skipped_by_the_venue_are_not_holes() {
     let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
-    // Skip ids both within a minute and between two minutes.
+    // Make the venue skip some trade ids, both within a minute and between two minutes.
     lab.state().not_issued =
         [IdSet::span(200, 200), IdSet::span(282, 900)].iter().flat_map(IdSet::ranges).collect();
     lab.run(400, &[BTC]).await;
@@ -188,7 +190,8 @@ async fn withheld_candles_are_listed_and_excluded_from_factors() {
     assert_eq!(qualities(&rows), ["unknown", "proven", "proven", "provisional"]);
 }
 
-/// Restarts a worker a minute after its last proof, with a clock 30 s behind and no node responding.
+/// Restarts a worker after a minute in which the venue delivered nothing. The restarted worker's clock is 30 s behind,
+/// and no control node responds to it.
 async fn restart_with_a_slow_clock() -> TestWorkers {
     let lab = started(70, &[BTC]).await;
     lab.state().is_stream_silent = true;
@@ -309,7 +312,7 @@ async fn history_gap_nulls_factors_and_leaves_adjacent_candles_incomplete() {
 async fn factors_are_null_until_imported_candles_are_built() {
     let lab = started(30, &[]).await;
     lab.run(100, &[BTC]).await;
-    // Trades at every second midnight make more days stale than one step can rebuild.
+    // With a trade at every second midnight, the import affects the candles of more days than one rebuild step handles.
     let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
     let at_us = |id: u64| midnight - (101 - id).min(55) * 48 * HOUR_US + id;
     let trades = add_earlier_trades(&lab, (1..=100).map(|id| (id, at_us(id))));

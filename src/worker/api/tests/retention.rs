@@ -1,4 +1,4 @@
-//! Tests that expired data is removed in every region and is not reported as a hole.
+//! Tests that expired data is removed in every region and is not reported as missing.
 
 use super::quality::{add_earlier_trades, candles, get, import, started};
 use super::*;
@@ -62,7 +62,7 @@ async fn expired_days_leave_the_tables_and_can_be_imported_again() {
     import(&lab, 1, Some(&old)).await;
     assert_eq!(trades(&lab).await.rows[0].id, Some(1));
 
-    // The first live day ends four hours after the start.
+    // Advance past the end of the first day with live trades, which is four hours after the test starts.
     tokio::time::advance(Duration::from_secs(5 * 3600)).await;
     lab.run(120, &[BTC]).await;
     lab.state().retention.insert(cold(), Millis::mins(30));

@@ -26,7 +26,7 @@ pub struct RunningWorker {
     work_stop: CancellationToken,
     /// Stops the session and its support tasks, which the scopes need while they shut down.
     session_stop: CancellationToken,
-    /// The scope and coverage tasks, which must finish before the session ends.
+    /// The tasks that run the scopes and track missing trades. They must finish before the session ends.
     work_tasks: Vec<Task>,
     renewal_task: Task,
     failures: mpsc::Receiver<WorkerError>,
@@ -95,7 +95,7 @@ impl RunningWorker {
         }
     }
 
-    /// Waits for the scopes to seal their last batch and release their leases, then ends the session.
+    /// Waits for the scopes to write their last batch and release their leases, then ends the session with the cluster.
     pub async fn stop(self) {
         self.work_stop.cancel();
         for task in self.work_tasks {
@@ -107,14 +107,15 @@ impl RunningWorker {
     }
 }
 
-/// Waits until one of the log folders is gone, and describes the failure.
+/// Waits until one of the log folders has been deleted, and returns an error message that says so.
 async fn watch_folders(platform: Platform, folders: Vec<PathBuf>) -> Option<String> {
     let gone = watchdog::wait_for_missing_folder(&platform, &folders).await;
     let gone = gone.display();
     Some(format!("{gone} is gone; start the worker again to copy its data from other regions"))
 }
 
-/// Appends the feeds' events to the event log and passes them to the hot tier. Describes the failure that ends it.
+/// Appends the feeds' events to the event log and passes them to the hot tier. Returns the error message if a failure
+/// stops this task.
 async fn store_events(
     worker: WorkerState,
     mut events: mpsc::Receiver<FeedEvent>,

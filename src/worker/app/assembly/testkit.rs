@@ -84,14 +84,14 @@ pub struct TestWorkers {
 
 #[derive(Default)]
 pub struct TestWorkersState {
-    /// Every trade that the venue lists.
+    /// Every trade that the fake venue has issued.
     pub venue_trades: Vec<Trade>,
     pub is_history_down: bool,
     /// If set, the venue's streams stay connected but deliver no trades.
     pub is_stream_silent: bool,
     /// If set, no region can reach the venue.
     pub is_venue_down: bool,
-    /// Ids that the venue skips.
+    /// The trade ids that the fake venue skips.
     pub not_issued: IdSet,
     /// The cluster version in directives; defaults to the current version.
     pub cluster_version: Option<u32>,
@@ -107,9 +107,10 @@ pub struct TestWorkersState {
     pub data: Option<tempfile::TempDir>,
     /// The scopes' member regions; defaults to all three.
     pub members: Option<Vec<&'static str>>,
-    /// The `seal_every` setting; defaults to two seconds.
+    /// The `seal_every` setting, which is the interval between warm batches; defaults to two seconds.
     pub seal_every: Option<&'static str>,
-    /// The `scrub_every` setting; defaults to ten seconds. Scrubs dominate the run time of long tests.
+    /// The `scrub_every` setting, which is the interval between scans for damaged data; defaults to ten seconds. These
+    /// scans dominate the run time of long tests.
     pub scrub_every: Option<&'static str>,
     pub reconcile: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
@@ -157,7 +158,8 @@ impl TestWorkers {
         Self::new().with_three(symbols)
     }
 
-    /// Starts three workers as [`Self::three`] does, but with the production scrub interval of one hour.
+    /// Starts three workers as [`Self::start_three`] does, but scans for damaged data only once an hour, as in
+    /// production.
     pub fn three_with_hourly_scrub(symbols: [&str; 3]) -> Self {
         let lab = Self::new();
         lab.state().scrub_every = Some("1h");
@@ -242,7 +244,7 @@ impl TestWorkers {
         self.start_on(region, symbols, SimDisk::new());
     }
 
-    /// Stops a worker, applies `change` to its disk, and starts it again. The worker keeps its epochs.
+    /// Stops a worker, applies `change` to its disk, and starts the worker again. The scopes' epochs do not change.
     pub async fn restart(
         &self,
         region: &'static str,
@@ -454,8 +456,8 @@ impl Peers for FakeConnections {
         service.call(&from, kind, body).await.map_err(|error| CallError::Refused(error.0))
     }
 
-    /// Allows only file transfers and trade comparisons. Live trade sharing is off, so trades reach other regions only
-    /// through repair.
+    /// Opens a stream only for file transfers and trade comparisons. Workers cannot share live trades, so a region gets
+    /// another region's trades only by repairing a gap.
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let ((service, from), (own, other)) = (self.connect(to)?, Duplex::pair(4));
         if ![FILES, COMPARE].contains(&kind) {
@@ -530,7 +532,8 @@ impl TradeHistory for TestWorkers {
 }
 
 impl TestWorkers {
-    /// Returns a symbol's closed candles as a region serves them, and the open times of withheld candles.
+    /// Returns a symbol's closed candles as a region serves them, and the open times of the candles that the region
+    /// refuses to serve.
     pub async fn read(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
         let (site, source) = (self.site(region), source(symbol));
         let served =
@@ -553,7 +556,7 @@ impl TestWorkers {
             let listed = Candle::with_trades(None, &trades, row.interval_us).unwrap().unwrap();
             assert!(listed.has_same_numbers(row), "{region}: {row:?} is not {listed:?}");
         }
-        // Skip the first candle: there is no earlier trade to prove it complete.
+        // Skip the first candle, which cannot be known to be complete because no trade precedes it.
         rows.iter().skip(1).filter(|row| !row.complete).count()
     }
 

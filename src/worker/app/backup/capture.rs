@@ -76,10 +76,11 @@ impl Capture<'_> {
         folders.iter().filter(|it| **it != log).try_for_each(|it| self.capture_tree(it))
     }
 
-    /// Stores a log's segments, each up to its last written byte, and the file that records the log's start.
+    /// Backs up a log's segment files, each up to its last written byte, and the file that records where the log
+    /// starts.
     fn capture_log(&mut self, folder: &str, start: Option<&str>) -> io::Result<()> {
-        // An open segment stays readable even if the worker deletes it. All lengths are fixed before copying starts,
-        // newest first, because an older segment is complete once a newer one has data.
+        // Open all segments first, because an open file stays readable even if the worker deletes it. Measure their
+        // lengths before copying, newest segment first, because an older segment is complete once a newer one has data.
         let mut segments = Vec::new();
         for path in self.list(folder)?.0.into_iter().filter(|it| it.ends_with(".seg")).rev() {
             let Some(file) = self.open(&path)? else { break };
@@ -159,7 +160,8 @@ impl Capture<'_> {
 /// and the log together are consistent however long the copy takes. Unlike SQLite's backup API, this needs no space for
 /// a second database.
 struct PinnedStore {
-    /// Must be dropped before `file`, because closing the file releases this process's locks on it.
+    /// The open read transaction. It must be dropped before `file`, because closing the file releases this process's
+    /// locks on the database.
     _transaction: Snapshot,
     file: File,
     wal: Vec<u8>,

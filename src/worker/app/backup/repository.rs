@@ -71,10 +71,10 @@ impl Repository {
         self.storage.address("").trim_end_matches('/').to_owned()
     }
 
-    /// Starts a backup, and returns the previous manifest if it is readable.
+    /// Starts a backup, and returns the previous backup's manifest if that manifest is readable.
     ///
-    /// Verifies today's share of the previous backup's chunks. A bad chunk is rewritten, which repairs older backups
-    /// too.
+    /// Also verifies a part of the previous backup's chunks, a different part each day. A damaged chunk is rewritten,
+    /// which also repairs the older backups that share it.
     pub fn begin(&mut self, now: WallTime) -> io::Result<Option<Manifest>> {
         self.chunks = self.storage.list(CHUNKS)?.into_iter().map(|it| it.name).collect();
         self.new_bytes = 0;

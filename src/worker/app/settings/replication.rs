@@ -13,7 +13,7 @@ const FILE: &str = "data_sources.yaml";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicationSettings {
     pub conflicts: ConflictPolicy,
-    /// The delivery delay above which a hot link is reported as lagging.
+    /// The delivery delay above which a hot tier (active-active) replication link is reported as lagging.
     pub active_active_lag: Millis,
     /// The delivery delay above which a warm or cold replica's link is reported as lagging.
     pub active_passive_lag: Millis,

@@ -63,7 +63,8 @@ impl WorkerSettings {
             let listed = listing.into_iter().flat_map(sources);
             let settings = ScopeSettings {
                 sources: listed.map(|it| symbol_map.follow(it)).collect(),
-                // A retiring scope that uses its last list still counts as replicated, so it causes no reload.
+                // A scope that is being retired uses its last known symbol list. That list still counts as coming from
+                // the cluster, so that the scope's settings do not change and trigger a reload.
                 is_replicated: replicated.is_some() || own.is_none(),
                 residency,
                 quotes: listing.is_some_and(|listing| listing.quotes),

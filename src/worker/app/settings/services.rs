@@ -12,7 +12,7 @@ use cryptorun_platform::settings::{InvalidValue, Reader, parse_address};
 use std::path::Path;
 use std::str::FromStr;
 
-/// The maximum that JetStream supports.
+/// The largest number of stream replicas that NATS JetStream supports.
 const MAX_NATS_REPLICAS: u32 = 5;
 
 /// Reports that `key` requires a Cargo feature, of the same name, that this build lacks.

@@ -109,7 +109,8 @@ async fn user_table_is_saved_for_the_next_start() {
 
 #[test]
 fn residencies_of_cluster_and_worker_yaml_both_apply() {
-    // Each case: the cluster's residency, the residency in worker.yaml, and the regions that are served.
+    // Each case lists the residency region set in the cluster, the one set in `worker.yaml`, and the regions to which
+    // the data may be served.
     for (cluster_residency, own, served_regions) in [
         (None, None, &[EAST, WEST, EU][..]),
         (Some(EAST), None, &[EAST]),

@@ -1,12 +1,13 @@
-//! Enhanced alerting: after a rejoin or a merge of forks, checks run more often and a failure pages, until they have
-//! passed several times in a row.
+//! Enhanced alerting: after a region reconnects or forks are merged, integrity checks run more often and a failure
+//! pages an operator. This lasts until the checks have passed several times in a row.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
 pub const VALIDATION_INTERVAL: Duration = Duration::from_secs(10);
 const REQUIRED_PASSES: u32 = 6;
-/// How long a check must fail before it pages. A replica that is still catching up fails `coverage` for some seconds.
+/// How long a check must keep failing before it pages an operator. The delay is needed because a replica that is still
+/// catching up fails the `coverage` check for a few seconds.
 const ESCALATE_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default)]

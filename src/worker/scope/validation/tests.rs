@@ -1,5 +1,5 @@
-//! Damage tests on complete workers: each case must be repaired, be counted, and leave the data equal to the venue's
-//! list.
+//! Tests that damage the stored data of running workers. In each case the damage must be repaired and counted, and the
+//! data must again match the fake venue's trades.
 
 mod logs;
 mod split_brain;
@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 const BTC: &str = "BTC/USD";
 
-/// Starts workers with file-backed stores; the first region holds both scopes. With a short `seal_every`, the warm log
-/// soon deletes its oldest segments.
+/// Starts workers whose stores are files; the first region holds the leases of both scopes. With a short batch interval
+/// (`seal_every`), the warm log soon deletes its oldest segments.
 fn start_file_backed_lab(regions: &[&'static str], seal_every: &'static str) -> TestWorkers {
     let lab = TestWorkers::new();
     lab.state().data = Some(tempfile::tempdir().unwrap());

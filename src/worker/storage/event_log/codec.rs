@@ -18,13 +18,15 @@ pub const WATERMARK: u8 = 2;
 pub const GAP_OPENED: u8 = 3;
 pub const GAP_CLOSED: u8 = 4;
 pub const GAP_LOST: u8 = 5;
-/// A trade with its provenance: the feed, the venue's history or another region.
+/// The record kind of a trade that is stored with the route by which it arrived: the live feed, the venue's history API
+/// or another region.
 pub const TRADE_VIA: u8 = 6;
-/// The log's summary, written at the start of each segment.
+/// The record kind of the summary at the start of each segment, which holds the consumers' positions and where each
+/// feed resumes.
 pub const SUMMARY: u8 = 16;
-/// A consumer has processed all events before a position.
+/// The record kind that says that a consumer has processed all events before a position.
 pub const ACKNOWLEDGED: u8 = 17;
-/// Written only to check that the disk accepts writes.
+/// The record kind that is written only to check that the disk accepts writes.
 pub const DISK_PROBE: u8 = 18;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -39,8 +41,8 @@ pub enum EventCodecError {
     UnsupportedVersion { version: u8 },
 }
 
-/// Returns the record kind for an event, or `None` if the event is not stored. `with_provenance` states
-/// whether every binary that may open the log can read trades with provenance.
+/// Returns the record kind for an event, or `None` if such events are not stored. Set `with_provenance` only if every
+/// binary that may open the log can read `TRADE_VIA` records.
 pub fn kind_of(event: &FeedEvent, with_provenance: bool) -> Option<u8> {
     Some(match event {
         FeedEvent::Trade(_, Via::Log) => TRADE,
@@ -193,7 +195,7 @@ fn write_source(source: &Source, to: &mut Vec<u8>) {
 
 fn write_via(via: &Via, to: &mut Vec<u8>) {
     match via {
-        Via::Log => {} // Stored as `TRADE`, without provenance.
+        Via::Log => {} // A trade with an unknown route is stored as a `TRADE` record, which has no route field.
         Via::Feed => to.push(1),
         Via::History => to.push(2),
         Via::Region(region) => {

@@ -9,8 +9,8 @@ use cryptorun_platform::segments::LogOffset;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Minimum interval between reads by a consumer that is caught up, since each read opens a file and wakes a scope. A
-/// writer reads all pending events before it writes, regardless of this interval.
+/// The minimum interval between reads by a consumer that is caught up, because each read opens a file and wakes a
+/// scope's task. Before a lease holder writes a batch, it reads all pending events regardless of this interval.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reads events in order, starting at its last acknowledged position.
@@ -20,7 +20,7 @@ pub struct Consumer {
     at: LogOffset,
     /// The earliest time for the next read in [`Consumer::next`].
     next_read_at: Instant,
-    /// Trades that were read here and that another region's holder is expected to write.
+    /// The trades that this consumer has read and that the lease holder in another region is expected to write.
     unconfirmed: Unconfirmed,
 }
 
@@ -54,7 +54,7 @@ impl Consumer {
     pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
         loop {
             let kept = lock(&self.event_log.inner.summary).acknowledged.get(&self.name).copied();
-            self.at = self.at.max(kept.unwrap_or_default()); // The log may have skipped this consumer ahead.
+            self.at = self.at.max(kept.unwrap_or_default()); // If this consumer lagged too far, the log has moved its acknowledged position forward, so continue from there.
             let records = self.event_log.inner.read(self.at, max_bytes)?;
             let Some(last) = records.last() else { return Ok(Vec::new()) };
             self.at = last.next;
@@ -97,7 +97,8 @@ impl Consumer {
         if let Some(position) = self.unconfirmed.confirm(stored) {
             self.acknowledge(position);
         }
-        // Trades that no holder writes must not fill the log and stop the feeds. They remain a coverage hole.
+        // Give up on old trades that no lease holder has written, so that they cannot fill the log and stop the feeds.
+        // They are still reported as missing from the scope.
         let inner = &self.event_log.inner;
         let is_too_old = |at| inner.bytes_from(at, &inner.log()) > inner.settings.bytes_max / 2;
         if let Some(position) = self.unconfirmed.drop_too_old(is_too_old) {

@@ -1,5 +1,6 @@
-//! Repairs the event log. A reader that finds a damaged segment repairs it and continues. The scrub then removes the
-//! lost trades from the coverage record, so that gap repair fetches them from other regions or the venue.
+//! Repairs the event log. A reader that finds a damaged segment repairs it and continues. The periodic scrub then
+//! removes the lost trades from the record of received trade ids, so that they are fetched again from other regions or
+//! the venue.
 
 use super::{EventLog, EventLogError, Inner, codec};
 use crate::storage::findings::{Findings, StoredPart};
@@ -7,11 +8,12 @@ use cryptorun_platform::segments::{LogOffset, SegmentReadError, SegmentRecord};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The record kind that replaces lost events. Every release skips this kind, regardless of its body.
+/// The record kind that is written over lost events as padding. Every release skips records of this kind, whatever
+/// their body.
 pub(super) const FILLER: u8 = codec::DISK_PROBE;
 
 impl EventLog {
-    /// Returns the damage to the event log and the coverage record, and its repairs.
+    /// Returns the known damage to the event log and to `coverage.json`, and the counts of repairs.
     pub fn findings(&self) -> &Findings {
         &self.inner.findings
     }
@@ -33,7 +35,7 @@ impl EventLog {
         if self.inner.repair_segment(&error)? {
             return Ok(());
         }
-        // A reader may have repaired the segment, or it may have been deleted.
+        // In the meantime, a reader may have repaired the segment, or the segment may have been deleted.
         Ok(log
             .verify(number)
             .inspect_err(|it| self.inner.findings.found(StoredPart::EventLog, it))?)
@@ -58,8 +60,8 @@ impl Inner {
                     }
                 },
                 Err(error) if self.repair_segment(&error)? => {}
-                // Another reader has repaired the segment, so `from` may point into filler. Retry from the segment's
-                // start.
+                // Another reader has repaired the segment, so `from` may now point into the padding that replaced the
+                // lost events. Retry from the segment's start.
                 Err(SegmentReadError::Corrupt { .. }) if !is_retry => {
                     (at.offset, is_retry) = (0, true)
                 }

@@ -22,8 +22,8 @@ impl Inner {
         whole.saturating_sub(at.offset)
     }
 
-    /// Frees space by skipping ahead the consumers that lag by more than half the size limit, unless all of them do.
-    /// Returns whether any was skipped.
+    /// Frees space by making the consumers that lag by more than half the size limit skip their oldest events. Does
+    /// nothing if all consumers lag that far. Returns whether any consumer was moved.
     pub(super) fn skip_lagging_consumers(&self) -> bool {
         let log = self.log();
         let (end, half) = (log.end(), self.settings.bytes_max / 2);
@@ -51,7 +51,8 @@ impl Inner {
         !behind.is_empty()
     }
 
-    /// Deletes, oldest first, the fully acknowledged segments that are older than `keep` or exceed half the size limit.
+    /// Deletes fully acknowledged segments, oldest first, while they are older than `keep` or the log uses more than
+    /// half the size limit.
     pub(super) fn delete_acknowledged(&self, keep: Duration) {
         let Some(done) = lock(&self.summary).acknowledged.values().min().copied() else { return };
         let log = self.log();

@@ -1,4 +1,5 @@
-//! An index of the event log's segments: the newest trades before each one, which also give its age.
+//! An index of the event log's segments. For each segment it holds each source's newest trade before that segment,
+//! which is used to find trades and to estimate the segment's age.
 
 use crate::ingest::model::Source;
 use crate::ingest::sequence::{ResumePoint, TradeMark};
@@ -17,8 +18,8 @@ impl SegmentStarts {
         self.0.entry(segment).or_insert_with(|| newest().collect());
     }
 
-    /// Returns the segment from which to read a source's trades from `id` onward. Starts one segment early, because a
-    /// segment's summary can lag by one batch.
+    /// Returns the segment from which to read a source's trades from `id` onward. The result is one segment earlier
+    /// than the index suggests, because an index entry may omit the last batch before its segment.
     pub fn start_segment_for(&self, source: &Source, id: u64) -> u64 {
         let before = |starts: &BTreeMap<Source, TradeMark>| {
             starts.get(source).is_none_or(|newest| newest.id < id)

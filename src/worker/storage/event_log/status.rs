@@ -41,7 +41,7 @@ pub struct EventLogStatus {
     pub bytes_max: u64,
     pub level: FillLevel,
     pub disk: DiskState,
-    /// Syncs that succeeded since start.
+    /// The number of successful disk syncs since the process started.
     pub syncs: u64,
     pub end: LogOffset,
 }
@@ -52,7 +52,7 @@ pub(super) struct Status {
     pub syncs: u64,
     /// When the oldest pending sync was requested.
     pub sync_pending_since: Option<BootTime>,
-    /// The level that was last logged.
+    /// The fill level that was last written to the diagnostic log.
     pub level: FillLevel,
     /// For each consumer, the bytes that it skipped without processing them.
     pub skipped_bytes: BTreeMap<String, u64>,
@@ -73,7 +73,7 @@ impl EventLog {
         EventLogStatus { waiting_bytes, bytes_max, level, disk, syncs: status.syncs, end }
     }
 
-    /// Returns, by consumer, the bytes that were skipped since the start because it was too far behind.
+    /// Returns, for each consumer, how many bytes it has skipped since the process started because it lagged too far.
     pub fn skipped_bytes(&self) -> BTreeMap<String, u64> {
         lock(&self.inner.status).skipped_bytes.clone()
     }

@@ -42,9 +42,9 @@ impl LogSummary {
         }
     }
 
-    /// Merges a stored summary. Its acknowledgements are current and replace the known ones. Its resume points can be
-    /// older than the preceding records, because events are summarized only after their sync, so the higher trade id
-    /// wins.
+    /// Merges in a summary read from the log. The stored consumer positions are always current, and replace the ones in
+    /// memory. A stored resume point can be older than the records before the summary, because events are summarized
+    /// only after they are synced, so the resume point with the higher trade id is kept.
     fn merge(&mut self, stored_summary: Self) {
         self.acknowledged = stored_summary.acknowledged;
         for (source, resume) in stored_summary.resume {

@@ -15,7 +15,7 @@ use crate::ingest::test_util::{source, symbol, trade};
 const UNLIMITED_BYTES: usize = 1 << 30;
 
 fn settings() -> EventLogSettings {
-    // About thirty trades per segment, which is deleted as soon as it is fully acknowledged.
+    // With these settings a segment holds about thirty trades, and is deleted as soon as it is fully acknowledged.
     let usual = EventLogSettings::new("queue", Owner::new(1, 2));
     EventLogSettings { segment_bytes: 4096, retention: Duration::ZERO, ..usual }
 }
@@ -225,7 +225,7 @@ async fn append_waits_at_the_size_limit_without_dropping_events() {
     };
     let mut levels = vec![event_log.status().level];
     while levels.last() != Some(&FillLevel::Full) {
-        tokio::time::sleep(Duration::from_millis(1)).await; // The clock is paused.
+        tokio::time::sleep(Duration::from_millis(1)).await; // Tokio's clock is paused, so this takes no real time.
         if levels.last() != Some(&event_log.status().level) {
             levels.push(event_log.status().level);
         }
@@ -268,7 +268,7 @@ async fn full_disk_is_reported_and_append_waits_for_space() {
     consumer.rewind();
     let mut all = read_to_end(&mut consumer);
     all.sort_unstable();
-    all.dedup(); // The batch in flight may be stored twice.
+    all.dedup(); // The batch that was being written when the disk filled up may be stored twice.
     assert_eq!(all, (0..400).collect::<Vec<_>>());
 }
 

@@ -7,14 +7,17 @@ use crate::ingest::model::Trade;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::VecDeque;
 
-/// At this limit, new events extend the newest run instead of starting another.
+/// The maximum number of runs (groups of consecutive events) that are tracked. At this limit, new events extend the
+/// newest run instead of starting another.
 const RUNS_MAX: usize = 10_000;
 
-/// Runs of events, oldest first, each with its end offset and the ids of its trades that are not stored yet.
+/// The events whose trades the lease holder has not stored yet, grouped into runs of consecutive events, oldest first.
+/// Each run has its end offset and the ids of its trades that are not stored.
 #[derive(Default)]
 pub struct Unconfirmed {
     runs: VecDeque<(LogOffset, SourceIds)>,
-    /// Whether new events are added to the newest run.
+    /// Whether new events extend the newest run of events instead of starting another. Each call to `confirm` clears
+    /// this.
     is_open: bool,
 }
 
@@ -31,7 +34,8 @@ impl Unconfirmed {
         }
     }
 
-    /// Returns the position before which every trade is among the `stored` ids, if it has moved.
+    /// Forgets the trades whose ids are in `stored`. Returns the log offset before which every trade is now stored, or
+    /// `None` if that offset has not advanced.
     pub fn confirm(&mut self, stored: &SourceIds) -> Option<LogOffset> {
         self.is_open = false;
         for (_, run) in &mut self.runs {

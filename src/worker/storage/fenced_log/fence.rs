@@ -61,14 +61,15 @@ pub const SEGMENT_BYTES: u64 = 8 << 20;
 pub struct SinkView {
     pub end: Position,
     pub last: Option<BatchHeader>,
-    /// The proofs of the last record that the store has applied.
+    /// How far each source's trades are complete, according to the last record that the store has applied.
     pub proofs: Arc<Proofs>,
     pub rows: u64,
     /// The sequence number of the last record that another region is known to have.
     pub replicated: u64,
     /// The highest token that is durably stored.
     pub highest_token: Token,
-    /// The result of the last seal, until a grant at or above its token is known.
+    /// The token and final log position from the last time that the sink was sealed. Cleared once that token or a
+    /// higher one is known to be granted.
     pub sealed: Option<Sealed>,
     /// The number of rejected writes since the log was created.
     pub rejected_writes: u64,
@@ -132,10 +133,11 @@ struct Inner {
     log_dir: PathBuf,
     store: Arc<Mutex<dyn Store>>,
     validate_record: RecordValidator,
-    /// The lock that serializes writes, seals and cuts (invariant 1).
+    /// The lock that serializes writing, sealing and truncating the log, so that a token check and its write are
+    /// atomic.
     gate: tokio::sync::Mutex<GateState>,
     view: watch::Sender<SinkView>,
-    /// The error that keeps the store from reaching the end of the chain, if any.
+    /// The error that keeps the store from applying the log's newest records, if any.
     store_error: Mutex<Option<String>>,
     /// The path of the `LogStart` file. Locked while old segments are deleted.
     start_path: tokio::sync::Mutex<PathBuf>,
@@ -145,17 +147,19 @@ struct Inner {
     count_fork_rows: OnceLock<RowCounter>,
 }
 
-/// The state that the gate protects in addition to the log.
+/// The state that the sink's write lock (`Inner::gate`) protects in addition to the log.
 struct GateState {
     forks: ForkStore,
-    /// A record that was synced after its lease ended and has not been cut yet. Nothing may be appended until it is.
+    /// A record that was synced after its writer's lease ended and has not been removed from the log yet. Nothing may
+    /// be appended until the record is removed.
     late_record: Option<ChainEntry>,
 }
 
 /// Checks that the tier can decode a record's rows. Called before a record from another region is written.
 pub type RecordValidator = fn(&[u8]) -> Result<(), RecordError>;
 
-/// Returns the proofs of the store's last record, or empty proofs if the store is unreadable.
+/// Returns how far each source's trades are complete according to the store's last record, or an empty value if the
+/// store is unreadable.
 fn stored_proofs(store: &dyn Store) -> Arc<Proofs> {
     Arc::new(Proofs::stored(store, store.position().seq).unwrap_or_default())
 }
@@ -192,10 +196,11 @@ impl Sink {
         self.0.log.with_journal(|journal| journal.last_visible())
     }
 
-    /// Writes a record as the holder. `make` receives the position that the record will follow.
+    /// Writes a record as the lease holder. `make` builds the record from the position of the record before it.
     ///
     /// # Errors
-    /// If only the store rejects the record, it is still part of the chain.
+    ///
+    /// If the log accepts the record and only the store rejects it, the record is still part of the chain.
     pub async fn write<R: Into<BatchRecord>>(
         &self,
         token: Token,
@@ -234,13 +239,14 @@ impl Sink {
         .await
     }
 
-    /// Returns whether a period of writing without a lease was started, possibly by an earlier process, and not ended.
+    /// Returns whether the sink is in a period of writing without a lease. An earlier process may have started that
+    /// period.
     pub async fn is_isolated(&self) -> bool {
         self.0.gate.lock().await.forks.isolated_chain().1
     }
 
-    /// Applies another sink's records that extend the chain, as far as `epochs` (oldest first) allow. Returns the
-    /// number of new records.
+    /// Appends records replicated from another region, as far as they extend the chain and are valid under the
+    /// committed `epochs` (oldest first). Returns the number of new records.
     #[boxed]
     pub async fn follow(
         &self,
@@ -250,7 +256,8 @@ impl Sink {
         self.run_to_completion(|inner| async move { inner.follow(records, &epochs).await }).await
     }
 
-    /// Appends a sealed sink's records up to `to` under the reserved token. Returns the number of new records.
+    /// During a promotion, appends the records up to `to` that were fetched from another region's sealed sink. `token`
+    /// is the token reserved for the new holder. Returns the number of new records.
     #[boxed]
     pub async fn adopt(
         &self,
@@ -274,8 +281,9 @@ impl Sink {
         .await
     }
 
-    /// Applies the epochs that the cluster committed: raises the highest token to the last epoch's, and cuts an older
-    /// token's records beyond a later epoch's start. Returns whether any record was cut.
+    /// Applies the epochs that the cluster committed. Raises the sink's highest token to that of the last epoch, and
+    /// removes any records of an older token that lie beyond the start of a later epoch. Returns whether any record was
+    /// removed.
     #[boxed]
     pub async fn acknowledge(&self, epochs: Vec<Epoch>) -> Result<bool, SinkError> {
         let Some(last) = epochs.last().map(|epoch| epoch.token) else { return Ok(false) };
@@ -352,7 +360,8 @@ impl Sink {
         self.0.gate.lock().await.forks.records()
     }
 
-    /// Sets the tier's function for counting fork rows, for the view and for [`Sink::describe_fork`].
+    /// Sets the tier's function that counts the rows in a fork record. The counts appear in [`SinkView`] and
+    /// [`Sink::describe_fork`].
     #[boxed]
     pub async fn count_fork_rows_with(&self, count: RowCounter) {
         if self.0.count_fork_rows.get().is_none() {
@@ -373,7 +382,8 @@ impl Sink {
         self.0.may_shorten.store(true, Ordering::Relaxed);
     }
 
-    /// Marks the data as degraded, or clears the mark if given `None`. The mark stays while the store rejects records.
+    /// Marks the data as degraded for the reason `why`, or as healthy if `why` is `None`. The data stays degraded for
+    /// as long as the store rejects records.
     pub fn set_degraded(&self, why: Option<String>) {
         let why = why.or_else(|| self.0.store_error());
         self.0
@@ -381,7 +391,7 @@ impl Sink {
             .send_if_modified(|view| std::mem::replace(&mut view.degraded, why) != view.degraded);
     }
 
-    /// Clears the degraded mark if `why` is its current reason.
+    /// Marks the data as no longer degraded, but only if `why` is the current reason.
     pub fn clear_degraded(&self, why: &str) {
         self.0.view.send_if_modified(|view| {
             view.degraded.take_if(|current_reason| *current_reason == why).is_some()
@@ -452,7 +462,8 @@ impl Inner {
         let draft = Draft { bytes, origin: Origin::Local, presented_token: token, at };
         let entries = self.log.append(vec![draft]).await?;
         if !is_lease_valid() {
-            // The record is synced but was never visible. Remove it before anything else is appended.
+            // The lease ended during the sync, so the record is on disk but was never visible. It must be removed
+            // before anything else is appended.
             gate.late_record = entries.into_iter().next();
             self.withdraw_late_record(&mut gate).await?;
             return Err(SinkError::Late { token, synced: true });
@@ -461,15 +472,16 @@ impl Inner {
         entries.into_iter().next().ok_or(SinkError::Stopped)
     }
 
-    /// Locks the gate, and first removes any late record from the log.
+    /// Takes the sink's write lock. Before returning, removes from the log any record that was synced after its
+    /// writer's lease ended.
     async fn lock_gate(&self) -> Result<tokio::sync::MutexGuard<'_, GateState>, SinkError> {
         let mut gate = self.gate.lock().await;
         self.withdraw_late_record(&mut gate).await?;
         Ok(gate)
     }
 
-    /// Saves a late record as a fork and cuts it from the log. On a full disk the record stays, and
-    /// [`Inner::lock_gate`] fails until there is space.
+    /// Moves a record that was synced after its writer's lease ended from the log into a fork. On a full disk the
+    /// record stays in the log, and [`Inner::lock_gate`] fails until there is space.
     async fn withdraw_late_record(&self, gate: &mut GateState) -> Result<(), SinkError> {
         let GateState { forks, late_record } = gate;
         let Some(entry) = late_record else { return Ok(()) };
@@ -589,9 +601,10 @@ impl Inner {
     }
 
     /// Fails if the log's folder is gone or the disk is full. On a full disk, the rest of the segment is reserved for
-    /// fences, cuts and journal entries, so that a seal never waits behind a record that does not fit.
+    /// the small entries that raise the token, truncate the chain or journal a write. Sealing therefore never waits
+    /// behind a record that does not fit.
     fn ensure_writable(&self) -> Result<(), SinkError> {
-        // Writes to an open file succeed after the file was deleted.
+        // Check the folder explicitly, because writes to an open file still succeed after the file was deleted.
         if watchdog::is_gone(self.platform.disk.as_ref(), &self.log_dir) {
             return Err(SinkError::FolderMissing(self.platform.disk.display_path(&self.log_dir)));
         }
@@ -615,13 +628,13 @@ impl Inner {
         if !self.may_shorten.load(Ordering::Relaxed) || !self.log.has_obsolete_segments() {
             return;
         }
-        // A task that already holds the lock does the same work.
+        // If the lock is taken, another task is already deleting the old segments.
         let Ok(path) = self.start_path.try_lock() else { return };
         let done = async {
             let settle = |store: &mut dyn Store| -> Result<_, StoreError> {
                 Ok(store.try_sync()?.then(|| store.position().seq))
             };
-            // A reader may block the store's sync; the next write retries.
+            // An open SQLite reader can keep the store from syncing. In that case give up; the next write tries again.
             let Some(settled) = self.with_store(settle).await?? else { return Ok(()) };
             let start = self.log.next_start().await?;
             if settled >= start.base.seq {
@@ -661,13 +674,14 @@ impl Inner {
         }
         self.log.cut(to).await?;
         self.view.send_modify(|view| view.replicated = view.replicated.min(to));
-        // The cut stands even if the store cannot roll back yet.
+        // The log stays truncated even if the store cannot roll back yet, so the error is ignored here.
         drop(self.catch_up().await);
         self.update_view(Some(forks));
         Ok(())
     }
 
-    /// Journals a late write as rejected, and saves its rows as a fork.
+    /// Records in the journal that a write was rejected because its lease had ended, and saves the write's rows as a
+    /// fork.
     fn reject_late_write(
         &self,
         forks: &mut ForkStore,
@@ -716,7 +730,8 @@ impl Inner {
         }
     }
 
-    /// Sets the proofs without notifying watchers, which see them with the next [`Inner::update_view`].
+    /// Updates the view's per-source completeness information without notifying watchers, which see it after the next
+    /// [`Inner::update_view`].
     fn set_proofs(&self, proofs: Arc<Proofs>) {
         self.view.send_if_modified(|view| {
             view.proofs = proofs;

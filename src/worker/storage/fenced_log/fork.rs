@@ -24,7 +24,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"crfork 2";
-/// Magic bytes of layout 1, which has no checksum.
+/// The magic bytes of version 1 of the fork file format, which has no checksum.
 const LAYOUT_1_MAGIC: &[u8; 8] = b"crfork 1";
 
 /// Once a fork file has this many bytes of records, the next record starts a new file.
@@ -47,13 +47,15 @@ struct StoredFork {
     summary: Fork,
     /// Distinct records, in the order in which they were added.
     records: Vec<Bytes>,
-    /// The number of completed files, and the number of records in them.
+    /// The number of this fork's files that are full and no longer rewritten. `completed_records` is the number of
+    /// records in those files.
     completed_files: usize,
     completed_records: usize,
 }
 
 impl ForkStore {
-    /// Loads the existing fork files. A damaged file is set aside, because it has no other copy.
+    /// Loads the existing fork files. A damaged file is renamed and skipped, because there is no other copy to repair
+    /// it from.
     pub fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -136,14 +138,14 @@ impl ForkStore {
         Ok(())
     }
 
-    /// Returns [`ForkStore::list`], with the rows counted by `count` if it is given.
+    /// Returns the summary of each fork, like [`ForkStore::list`]. If `count` is given, it is used to count the rows.
     pub fn list_recounted(&self, count: Option<&RowCounter>) -> Vec<Fork> {
         let counted = |kept: &StoredFork| recounted(kept.summary.clone(), &kept.records, count);
         self.by_token.values().map(counted).collect()
     }
 
-    /// Returns the end of the chain that was written in isolation, and whether it is still open (not ended by a
-    /// barrier).
+    /// Returns the last position of the records that were written without a lease, and whether that writing is still in
+    /// progress, which means that no barrier record has ended it.
     pub fn isolated_chain(&self) -> (Position, bool) {
         let last = self.by_token.get(&Token::NONE).and_then(|kept| kept.records.last());
         let header = last.and_then(|last| Some((last, record::decode_header(last).ok()?)));
@@ -202,7 +204,7 @@ pub fn summary(scope: &ScopeId, region: &RegionName, token: Token, records: &[By
     }
 }
 
-/// Returns a fork's summary, with the rows counted by `count` if it is given.
+/// Returns `fork` with its number of rows recomputed from `records` by `count`, or unchanged if `count` is `None`.
 pub fn recounted(fork: Fork, records: &[Bytes], count: Option<&RowCounter>) -> Fork {
     let rows = count.map_or(fork.rows, |count| records.iter().map(|record| count(record)).sum());
     Fork { rows, ..fork }
@@ -224,7 +226,7 @@ pub fn committed_end(epochs: &[Epoch], token: Token) -> Option<u64> {
     epochs.iter().filter(|epoch| epoch.token > token).map(|epoch| epoch.start.seq).min()
 }
 
-/// Encodes a fork file in layout 2, which is layout 1 followed by a checksum of all preceding bytes.
+/// Encodes a fork file in version 2 of the format, which is version 1 followed by a checksum of all preceding bytes.
 fn encode_fork_file(token: Token, records: &[Bytes]) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     record::put_token(&mut out, token);

@@ -13,7 +13,8 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 
-/// The most ranges in a journal; beyond it, the oldest are dropped. An epoch adds one range, and a promotion a few.
+/// The maximum number of ranges of writes in a journal; beyond that, the oldest are dropped. An epoch adds one range,
+/// and a promotion adds a few.
 pub const RANGES_MAX: usize = 10_000;
 
 /// A point in time on both the wall clock and the boot clock.
@@ -101,7 +102,8 @@ impl SinkJournal {
         Ok(Self { ranges })
     }
 
-    /// Returns the ranges in the order in which they began.
+    /// Returns the journal's ranges of consecutive writes with the same token and outcome, in the order in which they
+    /// began.
     pub fn ranges(&self) -> &[JournalRange] {
         &self.ranges
     }
@@ -115,7 +117,7 @@ impl SinkJournal {
         })
     }
 
-    /// Returns whether one range journals all of `from_seq..=to_seq` as forked.
+    /// Returns whether a single range in the journal records all of `from_seq..=to_seq` as moved to a fork.
     pub fn has_forked(&self, token: Token, from_seq: u64, to_seq: u64) -> bool {
         self.ranges.iter().any(|range| {
             range.token == token

@@ -39,10 +39,10 @@ const RECORD: u8 = 1;
 const CUT: u8 = 2;
 const FENCE: u8 = 3;
 const JOURNAL_ENTRY: u8 = 4;
-/// The entry kind that replaces entries lost to damage.
+/// The entry kind that is written as padding over entries lost to damage.
 pub(super) const FILLER: u8 = 5;
 
-/// The minimum number of records kept in memory regardless of their size, because a cut may need them.
+/// The minimum number of records kept in memory regardless of their size, because truncating the chain may need them.
 const MEMORY_RECORDS_MIN: usize = 512;
 /// Chunk size for reading the log from disk.
 const READ_BYTES: usize = 4 << 20;
@@ -54,7 +54,7 @@ pub enum Origin {
     Local = 1,
     /// Replicated from another sink.
     Replicated = 2,
-    /// Fetched from a sealed sink under a reserved token.
+    /// Fetched from another region's sealed sink during a promotion, under the token reserved for the new holder.
     Adopted = 3,
 }
 
@@ -79,8 +79,8 @@ pub struct ChainEntry {
     /// The encoded record, exactly as it is hashed.
     pub bytes: Bytes,
     pub origin: Origin,
-    /// The token presented when the record was written to this sink. For an adopted record this is the reserved token,
-    /// while the header has the original one.
+    /// The fencing token under which the record was written to this sink. For a record fetched during a promotion, this
+    /// is the token reserved for the new holder, while the header has the original writer's token.
     pub presented_token: Token,
     /// The time just before the record was written to this sink.
     pub at: Timestamp,
@@ -134,9 +134,11 @@ pub struct RecordLog {
 struct MemoryState {
     entries: VecDeque<ChainEntry>,
     bytes: usize,
-    /// Size limit for `entries`, which serve followers with little lag. Older records are read from the store.
+    /// The size limit of `entries`, from which replicas that lag only a little are served. Older records are read from
+    /// the store.
     bytes_max: usize,
-    /// Replay ignores records and cuts before `from`, and journal entries before `journal_from`.
+    /// When the log is replayed, records and truncations before this offset are ignored, as are journal entries before
+    /// `journal_from`.
     from: LogOffset,
     journal_from: LogOffset,
     /// The position of the record before the first one in `entries`.
@@ -145,9 +147,10 @@ struct MemoryState {
     base_last: Option<BatchHeader>,
     fence: Token,
     journal: SinkJournal,
-    /// Set if entries after `from` were lost, so that records may not be consecutive.
+    /// Set if entries after `replay_from` were lost, so that the records may not be consecutive.
     is_incomplete: bool,
-    /// Whether the last replayed change to the chain was a cut, which the store may not have applied.
+    /// Whether the last change replayed from the disk truncated the chain. The store may not have applied that
+    /// truncation.
     ends_with_cut: bool,
 }
 
@@ -167,7 +170,8 @@ pub struct Draft {
 }
 
 impl ChainEntry {
-    /// Places a draft after `header.prev`. `rows` is the total of the chain with this record.
+    /// Creates the chain entry for a record that follows `header.prev`. `rows` is the total number of rows in the
+    /// chain, including this record's.
     fn new(draft: Draft, header: BatchHeader, rows: u64, log_offset: LogOffset) -> Self {
         let Draft { bytes, origin, presented_token, at } = draft;
         let position = record::position_after(header.prev, &bytes);
@@ -181,8 +185,9 @@ impl ChainEntry {
 }
 
 impl RecordLog {
-    /// Opens the log through `open`, which passes each stored entry to its visitor. Keeps the last `bytes_max` bytes of
-    /// records in memory. `start` is `None` if the start file is unreadable.
+    /// Opens and replays the log. The `open` callback opens the segment files and passes each stored entry to the
+    /// visitor that it is given. The last `bytes_max` bytes of records are kept in memory. `start` is `None` if the
+    /// file that records where the log starts is unreadable.
     pub fn open(
         start: Option<LogStart>,
         bytes_max: usize,
@@ -201,7 +206,8 @@ impl RecordLog {
         })?;
         match replay_error {
             None => {}
-            // Older releases kept the whole log in memory, and could cut further back than `bytes_max`.
+            // Older releases kept the whole log in memory, so they could truncate the chain further back than
+            // `bytes_max` reaches. Replay again without the limit.
             Some(LogError::CutTooDeep { .. }) => {
                 memory = new(usize::MAX);
                 read_all(&log, |number, record| memory.replay(number, &record, stored))?;
@@ -210,7 +216,8 @@ impl RecordLog {
             }
             Some(error) => return Err(error),
         }
-        // The log is synced before the store is written, so a store that is ahead shows that the log lost its end.
+        // Detect a log that has lost its end: its last segment is before its recorded start, or the store has newer
+        // records, although the log is always synced first.
         memory.is_incomplete |= log.current_segment() < start.from.segment;
         if memory.is_incomplete || !memory.ends_with_cut {
             memory.is_incomplete |= memory.fill_from_store(stored, u64::MAX, log.end());
@@ -238,13 +245,15 @@ impl RecordLog {
         needed.is_some_and(|needed| needed > self.log.first_segment())
     }
 
-    /// Returns a new start for the log, at the oldest record in memory.
+    /// Returns a [`LogStart`] that would make the log begin at the oldest record in memory, so that earlier segments
+    /// can be deleted.
     pub async fn next_start(&self) -> Result<LogStart, LogError> {
         let (replay, receiver) = oneshot::channel();
         let start = {
             let memory = self.memory();
             let placed: segments::OnDurableAt = Box::new(move |placed| drop(replay.send(placed)));
-            // This fence entry is redundant. Its offset separates the journal entries in `start` from later ones.
+            // Append an entry that repeats the highest token, only to learn its offset. That offset separates the
+            // journal entries included in `start` from later ones.
             self.log.append_with_offset(FENCE, |out| record::put_token(out, memory.fence), placed);
             memory.start()
         };
@@ -253,7 +262,7 @@ impl RecordLog {
         Ok(LogStart { journal_from, ..start })
     }
 
-    /// Returns a start for a log that continues after `base` and has none of the earlier records.
+    /// Returns a [`LogStart`] for a log that continues after position `base` and has none of the earlier records.
     pub async fn start_after(
         &self,
         base: Position,
@@ -276,7 +285,8 @@ impl RecordLog {
         self.log.remove_segments_below(start.from.segment)
     }
 
-    /// Replays all records and cuts on the disk, for a store that lacks records which are no longer in memory. Blocks.
+    /// Replays every record and truncation on the disk, for a store that lacks records which are no longer in memory.
+    /// Blocks.
     pub fn replay<E: From<LogError>>(
         &self,
         mut replay: impl FnMut(ReplayedRecord) -> Result<(), E>,
@@ -402,7 +412,7 @@ impl RecordLog {
         self.memory().position_at(seq)
     }
 
-    /// Returns the error while the disk has no space for the log's next segment.
+    /// Returns an error if the disk currently has no space for the log's next segment.
     pub fn no_space(&self) -> Option<segments::NoSpace> {
         self.log.no_space()
     }
@@ -436,7 +446,8 @@ impl MemoryState {
         }
     }
 
-    /// Returns the state that replaces the log's older entries. The caller must update `journal_from`.
+    /// Returns a [`LogStart`] with the state before the oldest record in memory. The caller must update its
+    /// `journal_from`.
     fn start(&self) -> LogStart {
         LogStart {
             from: self.entries.front().map_or(self.from, |first| first.log_offset),
@@ -511,8 +522,9 @@ impl MemoryState {
             }
             RECORD => {
                 let draft = decode_entry(body).map_err(damaged)?;
-                // A record that was appended but never published is normally followed by a cut. If the process ended
-                // before that, the record is synced, extends the chain and was never visible. It is kept.
+                // A record that was appended but never made visible is normally followed by a truncation that removes
+                // it. If the process ended before that truncation, the record is kept, because it is synced and extends
+                // the chain.
                 let header = check_successor(self.end(), self.last().as_ref(), &draft.bytes)?;
                 let rows = self.rows() + u64::from(header.rows);
                 self.push(ChainEntry::new(draft, header, rows, record.at));
@@ -574,7 +586,8 @@ fn read_all<E: From<LogError>>(
     }
 }
 
-/// Checks that the record `bytes` may follow `last`, which is at `end`. Returns its header.
+/// Checks that the record `bytes` may follow the chain's last record, which has the header `last` and the position
+/// `end`. Returns the new record's header.
 fn check_successor(
     end: Position,
     last: Option<&BatchHeader>,

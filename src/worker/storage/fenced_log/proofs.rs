@@ -10,30 +10,33 @@ use crate::storage::codec::{decode, encode};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
-/// How far one source's trades are proven complete.
+/// States up to which trade id and time the log is known to have all of one source's trades.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SourceProof {
     /// Every id up to this one is stored, known to be lost, or was never issued. `None` before the first trade.
     pub last_id: Option<u64>,
     /// No trade before this time has an id above `last_id`. Never decreases once `last_id` is set.
     pub proven_to: WallTime,
-    /// The source's own watermark, which closes its candles.
+    /// The venue time up to which this source's feed has been processed. The source's candles close when this time
+    /// passes them.
     pub watermark: WallTime,
-    /// The venue does not trade the pair.
+    /// Whether the venue has stopped trading the pair.
     pub is_halted: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proofs {
-    /// The sources that the writer tracked. `None` for a record written below cluster version 5.
+    /// How far each source that the writer tracked is complete. `None` for a record written before cluster version 5.
     sources: Option<BTreeMap<Source, SourceProof>>,
-    /// The latest `proven_to` of any source, or the record's watermark if it has no proofs.
+    /// The latest time up to which any source is known to be complete, or the record's watermark if `sources` is
+    /// `None`.
     newest: WallTime,
     /// Data before this time has expired under the scope's retention. Zero if retention was never applied.
     expired_before: WallTime,
 }
 
-/// A base time, and each source's times as milliseconds before it, which keeps them short.
+/// The serialized form of [`Proofs`]: a base time, then each source with its times given as milliseconds before the
+/// base, which keeps the numbers small.
 type Encoded = (u64, Vec<(Source, Option<u64>, u64, u64, bool)>);
 
 impl Proofs {
@@ -69,7 +72,8 @@ impl Proofs {
             .with_expired_before(WallTime(expired_before)))
     }
 
-    /// Returns the proofs of a stored record, or empty proofs if it is missing or undecodable. Blocks.
+    /// Reads from the store how far each source was complete at record `seq`. Returns an empty value if that record is
+    /// missing or undecodable. Blocks.
     pub fn stored(store: &dyn Store, seq: u64) -> Result<Self, StoreError> {
         let record = store.records(seq.saturating_sub(1), seq, 1)?.pop();
         Ok(record.and_then(|record| Self::of_record(&record).ok()).unwrap_or_default())
@@ -88,8 +92,8 @@ impl Proofs {
         }
     }
 
-    /// Returns a source's proof, or `None` if the writer did not track it. A record without proofs yields its
-    /// watermark.
+    /// Returns how far a source's trades are complete, or `None` if the writer did not track the source. For an older
+    /// record without this information, the record's watermark is used for every source.
     pub fn get(&self, source: &Source) -> Option<SourceProof> {
         let (proven_to, watermark) = (self.newest, self.newest);
         let fallback = SourceProof { proven_to, watermark, ..SourceProof::default() };
@@ -100,7 +104,8 @@ impl Proofs {
         self.sources.iter().flatten()
     }
 
-    /// Returns the latest time up to which any source is proven, if the record has proofs.
+    /// Returns the latest time up to which any source is known to be complete, or `None` for an older record without
+    /// this information.
     pub fn newest(&self) -> Option<WallTime> {
         self.sources().next().map(|_| self.newest)
     }

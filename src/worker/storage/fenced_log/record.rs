@@ -11,22 +11,24 @@ use cryptorun_core::types::token::Token;
 
 /// The version number of the basic layout. Any layout change needs a new number.
 const LAYOUT: u8 = 1;
-/// The layout with proofs between the header and the rows, used from cluster version 5.
+/// The version number of the record layout used from cluster version 5 on. It has per-source completeness information
+/// (`Proofs`) between the header and the rows.
 const LAYOUT_WITH_PROOFS: u8 = 2;
 /// The maximum number of rows per record. 4 venues × 200 symbols × a burst of revisions is below a tenth of this.
 pub const ROWS_MAX: usize = 100_000;
 
-/// The discriminants are stored in records.
+/// The kind of a record in a scope's log. The discriminants are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BatchKind {
     Data = 1,
-    /// Has no rows, and shows that the holder is alive.
+    /// A record without rows, which shows that the lease holder is alive.
     Heartbeat = 2,
     /// The first record of an epoch.
     EpochStart = 3,
-    /// A token's last record, with its remaining rows, unless a [`BatchKind::Reopen`] follows.
+    /// The last record that a holder writes before it hands over or releases its lease, with its remaining rows. Only a
+    /// [`BatchKind::Reopen`] can follow it under the same token.
     Barrier = 4,
-    /// Resumes the same token after a barrier whose handover did not happen.
+    /// Resumes writing under the same token after a [`BatchKind::Barrier`], when the planned handover did not happen.
     Reopen = 5,
 }
 
@@ -59,7 +61,7 @@ impl BatchHeader {
         self.prev.seq + 1
     }
 
-    /// Encodes the header as a record without proofs or rows.
+    /// Encodes a record that consists of only this header.
     pub fn encode(self) -> Vec<u8> {
         BatchRecord { header: self, proofs: Vec::new(), rows: Vec::new() }.encode()
     }
@@ -69,7 +71,8 @@ impl BatchHeader {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRecord {
     pub header: BatchHeader,
-    /// Encoded [`super::proofs::Proofs`]; empty for none.
+    /// The encoded [`super::proofs::Proofs`], which say how far each source's trades are complete; empty if the record
+    /// has none.
     pub proofs: Vec<u8>,
     /// The concatenated rows; `header.rows` gives their number.
     pub rows: Vec<u8>,
@@ -117,7 +120,7 @@ pub(crate) fn strip_checksum(file: &[u8]) -> Result<&[u8], LogFileError> {
 }
 
 impl BatchRecord {
-    /// Returns the bytes that are hashed.
+    /// Encodes the record. The chain's hash covers exactly these bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(96 + self.proofs.len() + self.rows.len());
         let h = &self.header;
@@ -143,7 +146,7 @@ pub fn decode_header(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
     read_header(&mut FieldReader { bytes, at: 0 })
 }
 
-/// Returns the header and the encoded proofs.
+/// Returns a record's header and its still encoded completeness information (`Proofs`).
 pub fn split_proofs(bytes: &[u8]) -> Result<(BatchHeader, &[u8]), RecordError> {
     read_header_and_proofs(&mut FieldReader { bytes, at: 0 })
 }
@@ -163,7 +166,7 @@ pub(crate) fn put_position(out: &mut Vec<u8>, position: Position) {
     out.extend(position.hash.0);
 }
 
-/// Reads the header and skips the proofs, leaving the reader at the first row.
+/// Reads a record's header and skips everything else before the rows, leaving the reader at the first row.
 pub(crate) fn read_header(reader: &mut FieldReader<'_>) -> Result<BatchHeader, RecordError> {
     read_header_and_proofs(reader).map(|(header, _)| header)
 }

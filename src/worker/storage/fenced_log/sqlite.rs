@@ -37,8 +37,8 @@ use tokio::sync::oneshot;
 
 /// How long to wait for another process, such as a backup or a `sqlite3` shell, to unlock the file.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of records that can be rolled back: one day at one record per ten seconds. A fork is cut within minutes
-/// of the start of the next epoch.
+/// The number of records that can be rolled back: one day at one record per ten seconds. That is ample, because an old
+/// holder's extra records are rolled back within minutes of the start of the next epoch.
 pub const UNDO_RECORDS_MAX: u64 = 8_640;
 /// How long records are retained for replication. A region that is new or was offline for longer copies a row snapshot
 /// instead.
@@ -57,17 +57,17 @@ CREATE TABLE IF NOT EXISTS staged_position (seq INTEGER NOT NULL, hash BLOB NOT 
 /// A tier's SQL schema, and the operations that fill it from records.
 pub trait TierTables: Send + 'static {
     type Row;
-    /// Notified of each change, under the store's lock.
+    /// The observer that is notified of each change to the rows, while the store's lock is held.
     type Observer: RowObserver<Self::Row>;
 
     /// SQL that creates the tier's tables if they are missing.
     const SCHEMA: &'static str;
-    /// SQL that creates empty staging tables for another region's rows, drops them, and swaps them in for the live
-    /// tables.
+    /// SQL that creates empty staging tables for rows copied from another region. `DROP_STAGED` drops those tables, and
+    /// `INSTALL_STAGED` replaces the live tables with them.
     const CREATE_STAGED: &'static str;
     const DROP_STAGED: &'static str;
     const INSTALL_STAGED: &'static str;
-    /// The tables whose rows have no verification of their own.
+    /// The tables that need a running checksum, because their rows cannot be verified in any other way.
     const CHECKSUMMED: &'static [Checksummed] = &[];
 
     /// Migrates rows stored by an older release, where `SCHEMA` alone is not enough.
@@ -121,8 +121,8 @@ pub trait TierTables: Send + 'static {
         Ok(())
     }
 
-    /// Passes each intact row of a damaged file to the callback, and returns the position from which the log's records
-    /// must be applied to those rows. The log has the records after `base`.
+    /// Passes each intact row of a damaged database to the callback. Returns the position after which the log's records
+    /// must be applied to bring those rows up to date. The log has only the records after `base`.
     fn salvage(
         _: &Connection,
         base: Position,
@@ -179,11 +179,12 @@ impl<T: TierTables> SqliteStore<T> {
 
     fn set_up(path: &Path) -> rusqlite::Result<Self> {
         let mut db = connect(path, OpenFlags::default())?;
-        // Otherwise SQLite replans a statement for each new parameter value, which costs a third of a write's time.
+        // Without this option, SQLite plans a statement again for each new parameter value, which takes a third of a
+        // write's time.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         // With NORMAL, a power loss may lose the last transactions but never corrupts the file.
         db.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;")?;
-        // Otherwise the checksums would miss a row that `INSERT OR REPLACE` deletes.
+        // Without recursive triggers, the checksum triggers would not fire for a row that `INSERT OR REPLACE` deletes.
         db.execute_batch("PRAGMA recursive_triggers = ON")?;
         [SCHEMA, checksums::SCHEMA, T::SCHEMA].iter().try_for_each(|sql| db.execute_batch(sql))?;
         T::migrate(&mut db)?;
@@ -212,7 +213,8 @@ impl<T: TierTables> SqliteStore<T> {
         (self.path != Path::new(IN_MEMORY)).then_some(&self.path)
     }
 
-    /// Converts a SQLite error. If it indicates damage, records a finding so that the store is repaired.
+    /// Converts a SQLite error to a [`StoreError`]. If the error indicates damage, also records the damage so that the
+    /// store is repaired.
     pub(crate) fn classify_error(&self, source: rusqlite::Error) -> StoreError {
         let error = at(&self.path, source);
         if error.is_damage() {
@@ -387,7 +389,8 @@ impl<T: TierTables> Store for SqliteStore<T> {
     fn finish_staging(&mut self, to: Position) -> Result<(), StoreError> {
         T::verify_staged(&self.db).map_err(|source| at(&self.path, source))?;
         let commit = |db: &Connection| -> rusqlite::Result<()> {
-            // Sync this position and all staged rows, because the log then discards its records in reliance on them.
+            // Make this position and all staged rows durable, because the log discards its own records next and the
+            // staged rows are then the only local copy.
             db.execute_batch("PRAGMA synchronous = FULL")?;
             let insert = "INSERT INTO staged_position (seq, hash) VALUES (?1, ?2)";
             let done = db.execute(insert, params![to.seq.cast_signed(), to.hash.0]);
@@ -430,7 +433,8 @@ fn drop_staged<T: TierTables>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     tx.execute_batch("DELETE FROM staged_position;")
 }
 
-/// Deletes a bounded number of records older than `RECORD_RETENTION`. `now` is the newest record's seal time.
+/// Deletes a bounded number of records older than `RECORD_RETENTION`. `now` is the time at which the newest record was
+/// written.
 fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
     let before =
         now.0.saturating_sub(u64::try_from(RECORD_RETENTION.as_millis()).unwrap_or(u64::MAX));
@@ -510,7 +514,8 @@ fn connect(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
     Ok(db)
 }
 
-/// Returns the header and position of a row of `batch` (`seq, hash, bytes`), unless they disagree.
+/// Takes a row (`seq, hash, bytes`) of the `batch` table and returns the record's header and position, or `None` if the
+/// bytes do not match the sequence number and hash.
 fn verified_record(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(BatchHeader, Position)>> {
     let (seq, hash) = (row.get::<_, i64>(0)?.cast_unsigned(), row.get_ref(1)?.as_blob().ok());
     let bytes = row.get_ref(2)?.as_blob().unwrap_or_default();
@@ -533,7 +538,7 @@ impl Snapshot {
     pub fn of(path: &Path) -> rusqlite::Result<Self> {
         let db = connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         db.execute_batch("BEGIN")?;
-        let at = position(&db)?; // The first read fixes the snapshot.
+        let at = position(&db)?; // SQLite takes the transaction's snapshot at its first read, so read now.
         Ok(Self { db, path: path.to_owned(), at })
     }
 }
@@ -554,7 +559,7 @@ impl<T: TierTables> RowSnapshot for FileRowSnapshot<T> {
     }
 }
 
-/// A row snapshot of an in-memory store, which a second connection cannot open.
+/// A copy of an in-memory store's rows. A copy is needed because a second connection cannot open an in-memory database.
 struct MemoryRowSnapshot(Position, Vec<Vec<u8>>);
 
 impl RowSnapshot for MemoryRowSnapshot {
@@ -577,8 +582,8 @@ impl RowSnapshot for MemoryRowSnapshot {
     }
 }
 
-/// Prepares a database file in `folder` with private permissions, and returns its path. This must happen before SQLite
-/// opens the file, because its side files get the same mode.
+/// Creates a database file in `folder` that only its owner can access, and returns its path. This must happen before
+/// SQLite opens the file, because SQLite gives its `-wal` and `-shm` files the same permissions.
 pub fn prepare_database_file(folder: &Path, name: &str) -> io::Result<PathBuf> {
     let database = folder.join(name);
     private::ensure_file(&database)?;
@@ -620,7 +625,7 @@ impl<T: TierTables> SharedStore<T> {
         Arc::clone(&self.store) as Arc<Mutex<dyn Store>>
     }
 
-    /// Runs a query on a blocking thread. Fails while the store is withheld.
+    /// Runs a query on a blocking thread. Fails while the store rejects reads because it is waiting to be rebuilt.
     pub async fn run_query<A: Send + 'static>(
         &self,
         query: impl FnOnce(&mut SqliteStore<T>) -> Result<A, StoreError> + Send + 'static,

@@ -19,15 +19,16 @@ const MAGIC: &[u8; 8] = b"crstart1";
 /// The state from which a log is replayed. The default describes a log that has all its segments.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogStart {
-    /// Replay ignores records and cuts before this offset.
+    /// When the log is replayed, records and truncations before this offset are ignored.
     pub from: segments::LogOffset,
     /// Journal entries before this offset are already in `journal`.
     pub journal_from: segments::LogOffset,
-    /// The last record before `from`: its position, its header, and the chain's total rows up to and including it.
+    /// The position of the last record before `from`. `last` is that record's header, and `rows` is the total number of
+    /// rows up to and including that record.
     pub base: Position,
     pub last: Option<BatchHeader>,
     pub rows: u64,
-    /// The highest token seen.
+    /// The highest fencing token that the sink has seen.
     pub fence: Token,
     pub journal: SinkJournal,
 }

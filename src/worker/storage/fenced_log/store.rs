@@ -54,7 +54,7 @@ impl StoreError {
     }
 }
 
-/// Damage that an examination has found, with its cause.
+/// Damage that a full check of the store has found, with its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreFault {
     /// The file's pages or schema are damaged.
@@ -78,24 +78,26 @@ pub type Examination = Box<dyn FnOnce() -> Result<Option<StoreFault>, StoreError
 
 /// Detects and repairs damage to a store.
 pub trait Recovery {
-    /// Returns the findings in which the store records damage detected by reads and writes.
+    /// Returns the tracker in which the store records any damage that its reads and writes detect.
     fn findings(&self) -> Findings;
 
     /// Rejects all reads until the store is replaced, because its rows do not match the chain.
     fn withhold(&mut self, cause: &str);
 
-    /// Fails while the store is withheld.
+    /// Fails if [`Recovery::withhold`] has blocked reads and the store has not been replaced since.
     fn ensure_readable(&self) -> Result<(), StoreError>;
 
     fn examination(&self) -> Examination;
 
-    /// Repairs a fault from the store's own rows, or fails with [`StoreError::is_damage`] and changes nothing.
+    /// Repairs damage using only the store's own rows. If that is impossible, changes nothing and returns an error for
+    /// which [`StoreError::is_damage`] is true.
     fn repair(&mut self, fault: &StoreFault) -> Result<(), StoreError>;
 
     /// Creates an empty replacement store next to this one, discarding any earlier replacement.
     fn begin_replacement(&mut self) -> Result<Arc<Mutex<dyn Store>>, StoreError>;
 
-    /// Fills the replacement with the rows that can still be read. The log has the records after `base`.
+    /// Fills the replacement store with the rows that can still be read from this one. The log still has the records
+    /// after `base`, which can be applied afterwards.
     fn salvage(&mut self, base: Position) -> Result<(), StoreError>;
 
     /// Swaps in the replacement, and keeps the old file as `*.damaged`. Durable on return.
@@ -136,13 +138,15 @@ pub trait Store: Recovery + Send {
     /// Returns a snapshot of the current rows that later writes do not affect.
     fn row_snapshot(&self) -> Result<Box<dyn RowSnapshot>, StoreError>;
 
-    /// Stages another store's rows next to this store's own. `is_first_page` first discards any staged rows.
+    /// Stores a page of another region's rows in staging tables, without touching this store's own rows. If
+    /// `is_first_page` is set, any rows staged earlier are discarded first.
     fn stage(&mut self, rows: &[Bytes], is_first_page: bool) -> Result<(), StoreError>;
 
     /// Marks the staged rows as the complete snapshot at `at`. Durable on return.
     fn finish_staging(&mut self, at: Position) -> Result<(), StoreError>;
 
-    /// Returns the position of the staged rows, once they are complete.
+    /// Returns the log position of the row snapshot staged from another region, or `None` unless that snapshot is
+    /// complete.
     fn staged_at(&self) -> Result<Option<Position>, StoreError>;
 
     /// Replaces the store's rows with the staged ones if `install` is set and they are complete. Otherwise discards

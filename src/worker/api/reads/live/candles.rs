@@ -41,7 +41,8 @@ pub struct CandleWatch {
     pub sent: RecordCursor,
 }
 
-/// The records after the client's cursor, with the proofs before and after them.
+/// The warm log records after the client's cursor. `proofs_before` and `proofs_after` say how far each source's trades
+/// were known to be complete before and after those records.
 #[derive(Default)]
 struct Changes {
     before: Proofs,
@@ -111,7 +112,8 @@ impl CandleWatch {
 }
 
 impl Changes {
-    /// Returns the position reached and the changes after `sent`, or `None` if `sent` is not in the store's chain.
+    /// Reads the records after `sent`, and returns the position reached and the changes in them. The changes are `None`
+    /// if record `sent` is not in this store's hash chain.
     fn after(
         store: &CandleStore,
         sent: RecordCursor,
@@ -145,7 +147,8 @@ impl Changes {
                 due.entry(interval.floor(row.open_us)).or_default().insert(row.source.to_string());
             }
         }
-        // A candle longer than a minute can close or become proven without any row changing.
+        // A candle longer than a minute can close, or become known to be complete, without a change to any one-minute
+        // candle.
         let ends: [fn(SourceProof) -> u64; 2] =
             [|it| closed_to(it.watermark) * MINUTE_US, |it| it.proven_to.0.saturating_mul(1000)];
         for source in

@@ -17,7 +17,8 @@ pub struct StreamCursor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordCursor {
     pub seq: u64,
-    /// A prefix of the record's hash, which distinguishes it from a record that replaced it after a failover.
+    /// A prefix of the record's hash. After a failover, another record may have the same sequence number, and the hash
+    /// tells the two apart.
     hash: u64,
 }
 

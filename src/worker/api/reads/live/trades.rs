@@ -16,16 +16,19 @@ use cryptorun_platform::net::Peer;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
 
-/// Overlap replayed when a stream resumes in another region, because regions receive trades in different orders.
+/// When a stream resumes in another region, it starts this long before the client's last trade, because regions receive
+/// trades in different orders.
 const OVERLAP_US: u64 = 60_000_000;
 
 pub struct TradeWatch {
     api: WorkerApi,
     peer: Peer,
     tail: TradeTail,
-    /// The ids already sent, by selected source. The event log may hold a trade twice.
+    /// The trade ids already sent, for each selected source. They are used to skip duplicates, because the event log
+    /// may hold a trade twice.
     sent: BTreeMap<Source, IdSet>,
-    /// During a replay by time: the earliest trade time to send, and the log offset where the replay ends.
+    /// While the stream catches up from a time instead of a log offset, this holds the earliest trade time to send and
+    /// the log offset at which catching up ends.
     replay: Option<(u64, LogOffset)>,
     /// Whether the event log no longer reaches back to the client's cursor.
     needs_reset: bool,

@@ -1,4 +1,4 @@
-//! Tests of damage to the event log, the batch logs and the coverage record.
+//! Tests of damage to the event log, the scopes' batch logs, and `coverage.json`, the record of received trade ids.
 
 use super::*;
 use crate::ingest::feed::FeedEvent;

@@ -1,4 +1,5 @@
-//! Tests of a cold scope's forks, their merge, and the enhanced alerting that follows.
+//! Tests of a cold scope's forks, their merge, and the period of more frequent checks (enhanced alerting) after the
+//! merge.
 
 use super::*;
 use crate::replication::forks;
@@ -55,7 +56,8 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
     lab.run(80, &[]).await;
     assert_eq!(counts(&lab, EAST).await, (0, 0));
 
-    // The cluster, the plan and the holder must name the same forks.
+    // The forks in the status reports to the cluster, the forks fetched for the merge plan, and the forks that the
+    // lease holder merges must be the same.
     let reported = ForksByRegion::from([(EAST.into(), report(&lab, EAST).await.forks)]);
     assert_eq!(report(&lab, WEST).await.forks, []);
     let west = lab.site(WEST);
@@ -64,7 +66,7 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
     assert_eq!(planned.forks, reported);
     assert_eq!(reported.values().flatten().map(|it| it.rows).sum::<u64>(), 50);
 
-    // A fork's file is scrubbed like any other.
+    // Damage to a fork's file is detected and repaired like damage to any other file.
     let (disk, folder) = (lab.site(EAST).disk, Path::new("cold-global/forks"));
     flip_bit(&disk, folder.join(&disk.list(folder).unwrap()[0]), 100);
     lab.run(12, &[]).await;
@@ -85,7 +87,7 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
     assert!(!run_import_job(&lab, WEST, revert).await.has_more);
     assert_eq!(counts(&lab, EU).await, (0, 0));
 
-    // A later merge does not bring back what was reverted.
+    // Merging the forks again does not restore the trades of the reverted import.
     lab.state().reconcile = Some((cold(), Order { id: 3, forks: digest(&reported) }));
     lab.run(15, &[]).await;
     assert_eq!(counts(&lab, EU).await, (0, 0));

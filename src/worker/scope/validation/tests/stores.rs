@@ -86,7 +86,8 @@ async fn damage_to_any_table_of_a_running_store_is_repaired() {
         for (region, before) in [EAST, WEST].into_iter().zip(before) {
             let sink = lab.site(region).handle(&scope).sink.clone();
             assert_eq!(sink.examine_store().await.unwrap(), None, "{region}: {sql}");
-            // The cleaner rewrites the `region` table, and the checksum must still reveal the edit.
+            // The checksum must reveal the edit even in the `region` table, whose rows the worker itself rewrites in
+            // the meantime.
             assert!(repairs(&lab, region, &scope, StoredPart::Store) > before, "{region}: {sql}");
         }
     }

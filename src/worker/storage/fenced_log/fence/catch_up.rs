@@ -1,13 +1,15 @@
-//! Brings a store to the end of its log.
+//! Applies to a store the log records that it lacks.
 
 use super::SinkError;
 use crate::storage::fenced_log::log::{RecordLog, ReplayedRecord};
 use crate::storage::fenced_log::store::{Store, StoreError};
 
-/// Brings a store to the end of the log. If the log's records cannot do that, withholds the store until it is rebuilt.
+/// Applies the log's records until the store is at the end of the log. If the log lacks the records for that, makes the
+/// store reject all reads until it is rebuilt.
 pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
     use StoreError::{Diverged, Gap, NoSuccessorInLog, RollbackTooDeep};
-    // Complete an interrupted row copy if the log continues from the staged rows' position.
+    // A copy of another region's rows may have been interrupted after all rows were staged. Install those rows if the
+    // log continues from their position.
     if store.staged_at()?.is_some_and(|at| log.position_at(at.seq) == Some(at)) {
         store.install_or_discard_staged(true)?;
     }

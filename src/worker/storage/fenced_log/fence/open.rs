@@ -43,7 +43,8 @@ pub struct SinkConfig<'a> {
     pub segment_bytes: u64,
 }
 
-/// Restores journal entries that a crash lost: a fork reaches the disk before its entry.
+/// Restores the journal entries of forks after a crash. A fork's file is written before its journal entry, so a crash
+/// can lose only the entry.
 fn restore_fork_journal_entries(log: &RecordLog, forks: &ForkStore, at: Timestamp) {
     for Fork { token, from_seq, to_seq, rows, .. } in forks.list() {
         if !log.with_journal(|journal| journal.has_forked(token, from_seq, to_seq)) {
@@ -112,7 +113,8 @@ impl Sink {
         let SinkConfig { store, validate_record, .. } = config;
         let stored = {
             let mut store = lock(&store);
-            // Discard any rows that are still staged after catching up: the log does not continue from them.
+            // After catching up, discard any rows that remain from an interrupted copy of another region's rows,
+            // because the log does not continue from them.
             catch_up(&mut *store, &log).and_then(|()| Ok(store.install_or_discard_staged(false)?))
         };
         if stored.is_ok() && was_set_aside {

@@ -20,12 +20,12 @@ pub struct Replacement {
 }
 
 impl Sink {
-    /// Returns the damage to this copy of the scope, and its repairs.
+    /// Returns the known damage to this region's copy of the scope, and the counts of repairs.
     pub fn findings(&self) -> &Findings {
         &self.0.findings
     }
 
-    /// Returns why the store lacks the end of the chain, if it does.
+    /// Returns the error that keeps the store from applying the log's newest records, if there is one.
     pub fn store_failure(&self) -> Option<String> {
         self.0.store_error()
     }
@@ -60,7 +60,8 @@ impl Sink {
             StoreFault::Records { .. } => "discarded old records, whose rows are kept",
             _ => "computed the derived tables again",
         };
-        // Record the repair under the store's lock, so that no read of the damaged rows reports them afterwards.
+        // Record the repair while holding the store's lock, so that a concurrent read cannot report the same damage
+        // again after the repair.
         let repair = move |store: &mut dyn Store| {
             store.repair(&fault).map(|()| store.findings().repaired(StoredPart::Store, how))
         };
@@ -80,7 +81,8 @@ impl Sink {
         drop(self.0.with_store(|store| store.drop_replacement()).await);
     }
 
-    /// Verifies the log's segments, its start file and the forks, and rewrites damaged ones from memory.
+    /// Verifies the log's segments, the file that records where the log starts, and the fork files. Rewrites damaged
+    /// files from memory.
     #[boxed]
     pub async fn scrub_log(&self) -> Result<(), SinkError> {
         let log = Arc::clone(&self.0.log);
@@ -100,7 +102,8 @@ impl Sink {
             if inner.findings.damage(StoredPart::BatchLog).is_none() {
                 return Ok(());
             }
-            // The records before the log's new start must be durable in the store. A reader may block that sync.
+            // Rewriting the log drops its older records, so those must first be durable in the store. An open SQLite
+            // reader can keep the store from syncing.
             let settle = |store: &mut dyn Store| {
                 Ok::<_, StoreError>(store.ensure_readable().is_err() || store.try_sync()?)
             };
@@ -119,7 +122,7 @@ impl Sink {
 }
 
 impl Replacement {
-    /// Adds a page of another region's rows.
+    /// Adds a page of another region's rows to the replacement store's staging tables.
     #[boxed]
     pub async fn stage(&self, rows: Vec<Bytes>, is_first: bool) -> Result<(), SinkError> {
         let store = Arc::clone(&self.store);
@@ -166,13 +169,14 @@ impl Replacement {
 }
 
 impl Inner {
-    /// Brings the store to the end of the chain. The caller holds the gate.
+    /// Applies the log records that the store lacks. The caller must hold the sink's write lock (`gate`).
     pub(super) async fn catch_up(&self) -> Result<(), SinkError> {
         let log = Arc::clone(&self.log);
         self.change_store(move |store| catch_up(store, &log)).await
     }
 
-    /// Runs a change that should leave the store at the end of the chain, and updates the view.
+    /// Runs `change`, which should bring the store up to date with the log, and then updates the
+    /// [`SinkView`](super::SinkView).
     pub(super) async fn change_store(
         &self,
         change: impl FnOnce(&mut dyn Store) -> Result<(), SinkError> + Send + 'static,

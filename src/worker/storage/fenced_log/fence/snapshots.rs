@@ -52,7 +52,8 @@ impl Sink {
         Ok(self.0.run_blocking(read).await??)
     }
 
-    /// Stages rows from another region's snapshot next to the local rows. `is_first_page` first discards any staged rows.
+    /// Stores a page of another region's row snapshot in staging tables, without touching the local rows. If
+    /// `is_first_page` is set, any rows staged earlier are discarded first.
     #[boxed]
     pub async fn stage(&self, rows: Vec<Bytes>, is_first_page: bool) -> Result<(), SinkError> {
         Ok(self.0.with_store(move |store| store.stage(&rows, is_first_page)).await??)
@@ -77,8 +78,8 @@ impl Sink {
 }
 
 impl Inner {
-    /// Installs the staged rows. A crash leaves either the old chain with the old rows, or a state that `catch_up`
-    /// completes.
+    /// Replaces the local rows with the staged snapshot. A crash leaves either the old log with the old rows, or a
+    /// state from which `catch_up` finishes the replacement.
     async fn install_staged(
         &self,
         at: Position,

@@ -182,7 +182,7 @@ async fn lower_token_is_rejected_counted_and_kept_as_a_fork() {
     assert_eq!(ranges_with_fate(&sink, Fate::Fenced), [(token(1), 3, 3, 1)]);
     let fork = &sink.view().forks[0];
     assert_eq!((fork.name.as_str(), fork.rows), ("warm-global-0.1-us-east-1", 1));
-    // The reserved token cannot write either until it is granted.
+    // The token under which the sink was sealed cannot write either, until the cluster grants it.
     assert!(matches!(write(&sink, 2, EpochStart, 0).await, Err(SinkError::Sealed { .. })));
     assert!(matches!(write(&sink, 9, EpochStart, 0).await, Err(SinkError::NotGranted { .. })));
     sink.acknowledge(vec![epoch_of(2, EAST, sealed.end)]).await.unwrap();
@@ -200,7 +200,7 @@ async fn fork_journal_entry_lost_in_a_crash_is_restored_once() {
         let sink = host.open().unwrap();
         assert_eq!(sink.view().forks.len(), 1);
         assert_eq!(ranges_with_fate(&sink, Fate::Forked), [(token(1), 3, 3, 1)]);
-        // The seal syncs the restored entry, so the second iteration reads it from the disk.
+        // Sealing syncs the restored journal entry, so the second iteration reads the entry from the disk.
         sink.seal(token(3)).await.unwrap();
     }
 }
@@ -259,7 +259,7 @@ async fn late_record_on_a_full_disk_blocks_writes_and_seals() {
     let sink = host.open().unwrap();
     let first = begin_epoch(&sink, 1, EAST).await;
     let end = write(&sink, 1, Data, 1).await.unwrap().position;
-    host.disk.set_capacity(Some(0)); // The log's current segment is already allocated.
+    host.disk.set_capacity(Some(0)); // Only the fork file fails to be written, because the log's current segment is already allocated.
     let late = write_with_lease(&sink, 1, Data, 2, valid_for_checks(1)).await;
     assert!(matches!(late, Err(SinkError::Fork(_))), "{late:?}");
     assert!(matches!(write(&sink, 1, Data, 3).await, Err(SinkError::Fork(_))));
@@ -289,7 +289,7 @@ async fn only_a_reopen_or_higher_token_may_follow_a_barrier() {
     begin_epoch(&sink, 2, EAST).await;
 }
 
-/// Two regions after a failover in which the promoted west lacked the east's last two records.
+/// Two regions after a failover from east to west, in which the west had not received the east's last two records.
 struct Split {
     east: CandleSink,
     west: CandleSink,
@@ -318,7 +318,8 @@ async fn split(east: &Host, west: &Host) -> Split {
 #[tokio::test(start_paused = true)]
 async fn former_holder_cuts_its_fork_and_converges() {
     let Split { east, west, epochs } = split(&Host::new(EAST), &Host::new(WEST)).await;
-    // The west rejects the east's late records, even before the east learns of the new epoch.
+    // The west rejects the two records that the east wrote under the old token, even before the east learns of the new
+    // epoch.
     let late = records(&east, west.view().last.map(|_| epochs[1].start).unwrap()).await;
     let refused = west.follow(late, epochs.clone()).await;
     assert!(matches!(refused, Err(SinkError::Fenced { presented, .. }) if presented == token(1)));
@@ -366,7 +367,8 @@ async fn tail_of_a_sealed_sink_is_adopted_unchanged() {
     let to = east.seal(token(2)).await.unwrap().end;
     assert_eq!(west.seal(token(2)).await.unwrap().end.seq, 0);
     let tail = records(&east, Position::START).await;
-    // A sealed sink rejects replication, but adopts the tail under the reserved token.
+    // A sealed sink rejects ordinary replication, but accepts the missing records under the token reserved for the
+    // promotion.
     let followed = west.follow(tail.clone(), vec![first.clone()]).await;
     assert!(matches!(followed, Err(SinkError::Sealed { .. })));
     let early = west.adopt(token(1), to, tail.clone()).await;
@@ -440,7 +442,7 @@ fn action_sequences() -> impl Strategy<Value = Vec<Action>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Holds on a single sink for any sequence of writes, seals, grants and restarts.
+    /// Checks the property on a single sink, for any sequence of writes, seals, lease grants and restarts.
     #[test]
     fn visible_ranges_of_two_tokens_never_overlap(acts in action_sequences()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -570,7 +572,8 @@ async fn shortening_bounds_the_log_without_losing_state() {
             read.push(segment_count(&host));
         }
         if minute == 1_400 {
-            // Until now, an older binary that cannot open a shortened log might have needed it.
+            // Allow old segments to be deleted only from here on, as happens once no older binary needs to open the
+            // log.
             sink.enable_log_shortening();
         }
     }
@@ -600,7 +603,8 @@ async fn shortening_bounds_the_log_without_losing_state() {
 #[tokio::test(start_paused = true)]
 async fn lost_store_is_rebuilt_from_the_log_on_disk() {
     let (mut host, sink) = holder(Host::new(EAST)).await;
-    // This record is synced and then cut. The replay must not restore it.
+    // The lease ends during this write, so the record is synced and then removed. Replaying the log must not restore
+    // the record.
     write_with_lease(&sink, 1, Data, 9_000, valid_for_checks(1)).await.unwrap_err();
     for minute in 1..=700 {
         write(&sink, 1, Data, minute).await.unwrap();

@@ -17,7 +17,7 @@ use cryptorun_platform::segments::{LogOffset, SegmentReadError};
 pub type StoredRecords<'a> = &'a dyn Fn(u64) -> Vec<Vec<u8>>;
 
 impl RecordLog {
-    /// Returns whether the disk lacked entries when the log was opened.
+    /// Returns whether entries were missing from the log's files when the log was opened.
     pub fn was_incomplete(&self) -> bool {
         self.memory().is_incomplete
     }
@@ -40,10 +40,11 @@ impl RecordLog {
         Ok(damage)
     }
 
-    /// Appends all records in memory again, and returns the start from which the log is complete. No other record may
-    /// be appended meanwhile.
+    /// Appends all records in memory to the log again, and returns a [`LogStart`] that points to these intact copies.
+    /// No other record may be appended meanwhile.
     pub async fn rewrite(&self) -> Result<LogStart, LogError> {
-        // If a crash occurs before the new start is written, this filler lets the replay skip the repeated records.
+        // If a crash occurs before the new `LogStart` is saved, this padding entry makes the replay treat the log as
+        // damaged and skip the repeated records.
         self.log.append(FILLER, |_| {}, None);
         let start = self.next_start().await?;
         let entries = self.memory().entries.clone();
@@ -55,7 +56,7 @@ impl RecordLog {
         Ok(LogStart { from: start.journal_from, ..start })
     }
 
-    /// Switches to the start returned by [`RecordLog::rewrite`], which must already be durable.
+    /// Makes the log begin at the [`LogStart`] returned by [`RecordLog::rewrite`], which must already be saved durably.
     pub fn finish_rewrite(&self, start: &LogStart) {
         let mut memory = self.memory();
         (memory.from, memory.journal_from, memory.is_incomplete) =

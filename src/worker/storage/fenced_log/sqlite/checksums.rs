@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub(super) const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS checksum (
     of TEXT NOT NULL, part NOT NULL, sum INTEGER NOT NULL, PRIMARY KEY (of, part)) WITHOUT ROWID;";
 
-/// A table with running checksums.
+/// A SQLite table whose checksums are updated with every change to its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checksummed {
     pub table: &'static str,
@@ -47,7 +47,8 @@ impl Checksummed {
         sums(db, &format!("SELECT CAST({part} AS BLOB), {sum} FROM {table} WHERE {filter}"), [only])
     }
 
-    /// Returns the SQL for the partition and the checksum of the row named `row`.
+    /// Returns two SQL expressions, for a row's partition and for its checksum. `row` is the name by which the SQL
+    /// statement refers to the row.
     fn expressions(self, db: &Connection, row: &str) -> rusqlite::Result<(String, String)> {
         let mut query = db.prepare_cached("SELECT name FROM pragma_table_info(?1)")?;
         let column = |it: &rusqlite::Row<'_>| Ok(format!("{row}.\"{}\"", it.get::<_, String>(0)?));
@@ -115,7 +116,8 @@ pub(super) fn set_position(db: &Connection, at: Position) -> rusqlite::Result<()
     db.prepare_cached(put)?.execute([at.hash.0]).map(drop)
 }
 
-/// Returns false if an older release, which maintains no checksums, has written since they were last updated.
+/// Returns whether the checksums are valid at position `at`. They are not if an older release, which maintains no
+/// checksums, has written to the store since their last update.
 pub(super) fn are_current(db: &Connection, at: Position) -> rusqlite::Result<bool> {
     let same = "SELECT sum IS checksum(?1) FROM checksum WHERE of = 'position'";
     Ok(db.query_row(same, [at.hash.0], |row| row.get(0)).optional()?.unwrap_or(false))

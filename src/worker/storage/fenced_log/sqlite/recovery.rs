@@ -84,7 +84,7 @@ impl<T: TierTables> Recovery for SqliteStore<T> {
 
     fn salvage(&mut self, base: Position) -> Result<(), StoreError> {
         let mut new = lock(self.replacement.as_ref().ok_or(StoreError::Stopped)?);
-        // If the file failed to open, it has already been set aside, so read that copy.
+        // If the database failed to open, it has already been renamed to `*.damaged`, so read the rows from that file.
         let aside = self.file().map(|path| with_suffix(path, DAMAGED_SUFFIX));
         let aside = aside.filter(|path| self.position == Position::START && path.exists());
         let aside = aside.and_then(|path| connect(&path, Default::default()).ok());
@@ -112,7 +112,8 @@ impl<T: TierTables> Recovery for SqliteStore<T> {
                 drop(new);
                 self.is_withheld = true;
                 self.db = Self::in_memory()?.db;
-                // An empty file was only a placeholder. Delete it, so that the damaged file set aside earlier is kept.
+                // An empty store only stood in for a database that failed to open. Delete the empty file instead of
+                // renaming it, so that it does not overwrite the earlier `*.damaged` file.
                 let aside = match self.position == Position::START {
                     true => remove(&path),
                     false => set_aside(&path),
@@ -138,7 +139,7 @@ impl<T: TierTables> Recovery for SqliteStore<T> {
 }
 
 impl<T: TierTables> SqliteStore<T> {
-    /// Sets aside a file that does not open, and returns an empty store in its place.
+    /// Renames a database that does not open to `*.damaged`, and returns an empty store in its place.
     pub(super) fn set_aside_and_create(
         path: &Path,
         cause: &rusqlite::Error,
